@@ -64,7 +64,7 @@ func (c *engineCommand) run(s streams) int {
 	defer flush()
 	if c.RecordErrors != "" {
 		signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE) // this process exits after the daemon does
-		return finish(daemon.RecordErrors(c.RecordErrors, os.Stdin, s.err), s)
+		return finish(daemon.Accompany(context.Background(), c.RecordErrors, os.Stdin, s.err), s)
 	}
 	if c.HandOver && c.Config == filepath.Base(installedAgentFile) && isMissing(c.Config) && !isMissing(installedAgentFile) {
 		c.Config = installedAgentFile
@@ -81,7 +81,7 @@ func (c *engineCommand) run(s streams) int {
 	}
 	status, err := c.serve(file, s)
 	if err == nil {
-		return exitComplete
+		return status
 	}
 	if file.Daemon != nil {
 		// best effort: the note is only for status, and the folder may not exist
@@ -174,28 +174,46 @@ func withDiskAdvice(err error, node string) error {
 	return err
 }
 
-// serve runs the engine. If the engine fails, serve returns the exit status to use and the error.
+// serve runs the engine. It returns the exit status, and any error that hasn't been printed yet.
 func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	engine, err := file.DaemonConfig()
 	if err != nil {
 		return exitUsage, fmt.Errorf("%s: %w", c.Config, err)
 	}
-	if engine.Command == daemon.Embedded {
+	status, isFirstProcess := exitComplete, os.Getpid() == 1
+	switch {
+	case engine.Command == daemon.Embedded:
 		collectGarbageOften()
 		ctx, done := interruptible(s)
 		defer done()
-		return exitFailed, engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
+		err = engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
+	case isFirstProcess:
+		signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE) // the container would end with this process
+		status, err = engine.RunAsChild(context.Background(), s.signals, s.err)
+	default:
+		err = become(engine, s)
 	}
-	self, err := os.Executable()
 	if err != nil {
 		return exitFailed, err
+	}
+	if isFirstProcess && status == exitComplete {
+		_ = engine.NoteCleanExit() // without the note, the stop only counts towards flapping
+	}
+	return status, nil
+}
+
+// become replaces this process with the daemon, unless it has already been told to stop.
+func become(engine *daemon.Config, s streams) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
 	}
 	// A signal that this process has already caught would never reach the daemon, and systemd would
 	// wait until its stop timeout for the daemon to exit.
 	signal.Stop(s.signals)
 	if len(s.signals) > 0 {
-		return exitComplete, nil
+		return nil
 	}
 	ctx := context.Background()
-	return exitFailed, engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder))
+	return engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder))
 }

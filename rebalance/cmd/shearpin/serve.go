@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/logqueue"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 // serveCommand runs the manager.
@@ -68,6 +69,9 @@ func runService[File interface{ CheckFiles() (config.Errors, error) }](
 			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" {
 				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
 			}
+		}
+		if files := openfiles.Limit(); files > 0 && files < openfiles.Enough {
+			log.Warn("few_open_files", "part", "serve", "limit", files, "advice", openfiles.Advice)
 		}
 		if err := setTimerSlack(); err != nil {
 			log.Debug("timer_slack_not_set", "part", "serve", "err", err)

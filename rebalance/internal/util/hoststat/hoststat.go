@@ -18,6 +18,8 @@ const (
 	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup
 	// has other limits.
 	CgroupFile = "cgroup"
+	// ContainerFile has a [Container], as the engine's side last measured it.
+	ContainerFile = "container"
 	// LockFile is locked by the engine's process for as long as it lives.
 	LockFile = "daemon.lock"
 	// StoppingFile exists from when the engine is told to shut down until it is started again.
@@ -100,15 +102,20 @@ func (m *Meter) measure(f func()) {
 }
 
 // Disk measures the file system that contains the engine's directory dir, or that will contain it
-// once the engine creates it.
+// once the engine creates it. It is unknown if dir is on a volume that only the engine's container
+// has.
 func (m *Meter) Disk(dir string) (space Space) {
 	m.measure(func() {
-		if !filepath.IsAbs(dir) {
+		inFolder := !filepath.IsAbs(dir)
+		if inFolder {
 			dir = filepath.Join(m.folder, dir)
 		}
 		var err error
 		for space, err = fileSystem(dir); errors.Is(err, fs.ErrNotExist) && dir != filepath.Dir(dir); space, err = fileSystem(dir) {
 			dir = filepath.Dir(dir)
+		}
+		if !inFolder && space.Device == rootDevice() && m.container().isOther() {
+			space = Space{}
 		}
 	})
 	return space
@@ -118,8 +125,8 @@ func (m *Meter) Disk(dir string) (space Space) {
 func (m *Meter) Report() Report {
 	r := Report{Disk: m.Disk("")}
 	m.measure(func() {
-		cgroups, _ := os.ReadFile(filepath.Join(m.folder, CgroupFile)) // if this fails, only a container's limit is found
-		r.Memory = memory(os.DirFS("/"), string(cgroups))
+		cgroups, _ := os.ReadFile(filepath.Join(m.folder, CgroupFile)) // without it, no cgroup is known to be the engine's
+		r.Memory = memory(os.DirFS("/"), string(cgroups)).narrow(m.container().Memory)
 		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
 			r.Stopped = stopped.ModTime()
 		}

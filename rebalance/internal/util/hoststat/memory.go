@@ -1,6 +1,7 @@
 package hoststat
 
 import (
+	"cmp"
 	"io/fs"
 	"path"
 	"slices"
@@ -32,34 +33,52 @@ var hierarchies = []hierarchy{
 // if there is no limit.
 const unlimited = 1 << 60
 
-// memory returns the memory of a Linux machine, capped by the limits of a process's cgroup and of
-// all its ancestors. The page cache counts as free. cgroups is the content of the process's
+// memory returns the memory of a Linux machine, capped by the limits of another process's cgroup
+// and of its ancestors. The page cache counts as free. cgroups is the content of that process's
 // /proc/self/cgroup. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are
 // skipped.
+//
+// The topmost cgroup is left out. If it has a limit, it is the caller's container, and the other
+// process may be in another one.
 func memory(root fs.FS, cgroups string) (space Space) {
-	narrow := func(size, free uint64) {
-		if space.Size > 0 {
-			size, free = min(size, space.Size), min(free, space.Free)
-		}
-		space = Space{Size: size, Free: free}
-	}
 	machine := numbers(root, "proc/meminfo")
 	if available, known := machine["MemAvailable:"]; known {
-		narrow(machine["MemTotal:"]<<10, available<<10)
+		space = Space{Size: machine["MemTotal:"] << 10, Free: available << 10}
 	}
 	for _, h := range hierarchies {
-		for group, more := h.group(cgroups), true; more; group, more = path.Dir(group), group != "/" {
-			dir := path.Join(h.mount, group)
-			limit := numbers(root, path.Join(dir, h.limit))[""]
-			if limit == 0 || limit >= unlimited {
-				continue
-			}
-			stat, used := numbers(root, path.Join(dir, "memory.stat")), numbers(root, path.Join(dir, h.usage))[""]
-			used -= min(used, stat[h.cache[0]]+stat[h.cache[1]])
-			narrow(limit, limit-min(limit, used))
+		for group := h.group(cgroups); group != "/"; group = path.Dir(group) {
+			space = space.narrow(h.measure(root, group))
 		}
 	}
 	return space
+}
+
+// containerMemory returns the limit of the caller's container, which sees its cgroup as the topmost.
+func containerMemory(root fs.FS) (space Space) {
+	for _, h := range hierarchies {
+		space = space.narrow(h.measure(root, "/"))
+	}
+	return space
+}
+
+// narrow returns the memory that is available under both limits.
+func (s Space) narrow(other Space) Space {
+	if s.Size == 0 || other.Size == 0 {
+		return cmp.Or(s, other)
+	}
+	return Space{Size: min(s.Size, other.Size), Free: min(s.Free, other.Free)}
+}
+
+// measure returns the zero value if the cgroup has no limit.
+func (h hierarchy) measure(root fs.FS, group string) Space {
+	dir := path.Join(h.mount, group)
+	limit := numbers(root, path.Join(dir, h.limit))[""]
+	if limit == 0 || limit >= unlimited {
+		return Space{}
+	}
+	stat, used := numbers(root, path.Join(dir, "memory.stat")), numbers(root, path.Join(dir, h.usage))[""]
+	used -= min(used, stat[h.cache[0]]+stat[h.cache[1]])
+	return Space{Size: limit, Free: limit - min(limit, used)}
 }
 
 // group returns the absolute path of a process's cgroup in the hierarchy.

@@ -38,8 +38,9 @@ func TestMemoryLimitIsMinimumOfMachineAndCgroups(t *testing.T) {
 		"a limit above the machine's": {
 			map[string]string{"proc/meminfo": meminfo, unit + "memory.max": "99999\n"}, Space{Size: 8192, Free: 6144},
 		},
-		"a container without meminfo": {
-			map[string]string{"sys/fs/cgroup/memory.max": "2000\n", "sys/fs/cgroup/memory.current": "500\n"}, Space{Size: 2000, Free: 1500},
+		"the agent's own container has a limit": {
+			map[string]string{"proc/meminfo": meminfo, "sys/fs/cgroup/memory.max": "2000\n", v1 + "memory.limit_in_bytes": "2000\n"},
+			Space{Size: 8192, Free: 6144},
 		},
 		"v1": {map[string]string{
 			v1 + "memory.limit_in_bytes":     "9223372036854771712\n",

@@ -78,7 +78,7 @@ func (a *Agent) checkDaemonFiles(ck *checker) {
 	if _, err := ck.c.login(); err != nil || d.Command == "" { // the error has already been reported
 		return
 	}
-	if c, err := a.DaemonConfig(); ck.noError("daemon", err) {
+	if c, err := a.DaemonConfig(); ck.noError("daemon", err) && !c.MayBeInOtherContainer() {
 		ck.noError("daemon.command", c.Check(context.Background()))
 	}
 }

@@ -1,14 +1,15 @@
 // Package daemon runs the daemon of a real KV engine, which the user has installed. It writes the
 // daemon's files, replaces this process with it, and keeps a running daemon up to date.
 //
-// The daemon's parent process is the service manager, never the agent, so nothing that happens to
-// an agent stops its engine.
+// The daemon's parent process is the service manager or its container's first process, never the
+// agent, so nothing that happens to an agent stops its engine.
 package daemon
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -106,11 +107,12 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	} else if err != nil {
 		return nil, err
 	}
+	c.recordSurroundings()
+	_ = os.Remove(c.path(hoststat.StoppingFile)) // usually there is none, and a leftover only delays a failover
 	if err := errors.Join(handover.Folder(c.Folder).Clear(), c.write(ctx, nil)); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
 	_ = c.changeGate(gate.afterRestart) // on a full disk the buckets stay open, because the agent could not open them again either
-	c.recordCgroup()
 	return running, nil
 }
 
@@ -127,32 +129,47 @@ func (c *Config) lockFolder(ctx context.Context) (*os.File, error) {
 	}
 }
 
-// recordCgroup writes the engine's cgroup to a file, so that the agent can read the engine's memory
-// limit. A failure, as on a full disk or without cgroups, doesn't prevent the start: the agent then
-// reports the memory of the whole machine.
-func (c *Config) recordCgroup() {
-	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
-		_ = replace(c.path(hoststat.CgroupFile), own)
+// checkAndPrepare gets a real daemon ready to start, and prints any warning about its limits.
+func (c *Config) checkAndPrepare(ctx context.Context, warnings io.Writer) (running *os.File, err error) {
+	if err := c.Check(ctx); err != nil {
+		return nil, err
 	}
+	if running, err = c.prepare(ctx); err != nil {
+		return nil, err
+	}
+	if warning := c.fewFiles(); warning != "" {
+		fmt.Fprintln(warnings, "warning for this node:", warning)
+	}
+	return running, nil
+}
+
+// commandLine returns how to start the daemon. Its working directory must be the folder, because
+// the buckets' directories are relative to that.
+func (c *Config) commandLine() (args, env []string) {
+	return []string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile))
 }
 
 // Become replaces this process with the daemon, which keeps the lock on its folder. It only returns
-// if that fails. recorder is a command that calls [RecordErrors]; the daemon's standard error goes
+// if that fails. companion is a command that calls [Accompany]; the daemon's standard error goes
 // through it.
-func (c *Config) Become(ctx context.Context, recorder *exec.Cmd) error {
-	if err := c.Check(ctx); err != nil {
-		return err
-	}
-	running, err := c.prepare(ctx)
+func (c *Config) Become(ctx context.Context, companion *exec.Cmd) error {
+	running, err := c.checkAndPrepare(ctx, os.Stderr)
 	if err != nil {
 		return err
 	}
 	defer unlock(running)
-	if err := os.Chdir(c.Folder); err != nil { // the buckets' directories are relative to this folder
+	if err := os.Chdir(c.Folder); err != nil {
 		return err
 	}
-	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)},
-		append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running, recorder)
+	args, env := c.commandLine()
+	return replaceProcess(args, env, running, companion)
+}
+
+// Accompany records a daemon's errors and the memory of its container in folder, until the daemon
+// exits. in is the daemon's standard error, which is copied to out. out must not block.
+func Accompany(ctx context.Context, folder string, in io.Reader, out io.Writer) error {
+	defer watchContainer(ctx, folder)()
+	return recordErrors(folder, in, out)
 }
 
 func (c *Config) path(name string) string { return filepath.Join(c.Folder, name) }

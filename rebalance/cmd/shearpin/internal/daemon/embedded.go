@@ -22,6 +22,7 @@ func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger)
 		return err
 	}
 	defer unlock(running)
+	defer watchContainer(ctx, c.Folder)()
 	public, err := new(net.ListenConfig).Listen(ctx, "tcp", c.Listen)
 	if err == nil && c.System != "" {
 		public, err = alsoListen(ctx, public, c.System)

@@ -24,6 +24,7 @@ const (
 	passwordsFile  = "passwords.json"
 	privilegesFile = "rbac.json"
 	keeperFile     = "keeper.password"
+	launchFile     = "launch.json"
 	usersFile      = hoststat.UsersFile
 	filesLock      = "files.lock"
 )

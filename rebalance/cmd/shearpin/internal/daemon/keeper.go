@@ -150,6 +150,8 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 		failure := ""
 		if err != nil && lost != nil {
 			interval, failure = refusedInterval, problem
+		} else if lost != nil {
+			failure = k.config.Load().fewFiles()
 		}
 		published = k.publish(failure, published, log)
 		if lost != nil && time.Since(logsChecked) >= logInterval {

@@ -67,10 +67,10 @@ func record(folder, text string) error {
 	return NoteError(folder, text)
 }
 
-// RecordErrors copies the daemon's standard error from in to out until the daemon exits, and
+// recordErrors copies the daemon's standard error from in to out until the daemon exits, and
 // records each error in folder. It keeps reading even if it can't write, because the daemon would
 // otherwise block. For the same reason, out must not block.
-func RecordErrors(folder string, in io.Reader, out io.Writer) error {
+func recordErrors(folder string, in io.Reader, out io.Writer) error {
 	var failed error
 	for lines, continued := bufio.NewReader(in), false; ; {
 		line, err := lines.ReadSlice('\n') // a long line comes in parts

@@ -36,7 +36,7 @@ terminate called after throwing an instance of 'std::system_error'
 		"Failed to create logger obj":                                 "Failed to create logger obj",
 	} {
 		folder, passedOn := t.TempDir(), new(strings.Builder)
-		require.NoError(t, RecordErrors(folder, strings.NewReader(printed+more), passedOn))
+		require.NoError(t, recordErrors(folder, strings.NewReader(printed+more), passedOn))
 		assert.Equal(t, printed+more, passedOn.String())
 		assert.Equal(t, want, hoststat.New(folder).LastError(), "%.80q", more)
 	}
@@ -50,7 +50,7 @@ func TestRefusedBucketIsNotRecordedAsLastError(t *testing.T) {
 		failed = `Failed to create bucket {"conn_id":29,"bucket":"orders","error":"no such file"}`
 	)
 	folder := t.TempDir()
-	require.NoError(t, RecordErrors(folder, strings.NewReader(prefix+failed+"\n"+prefix+exists+"\n"), io.Discard))
+	require.NoError(t, recordErrors(folder, strings.NewReader(prefix+failed+"\n"+prefix+exists+"\n"), io.Discard))
 	assert.Empty(t, hoststat.New(folder).LastError())
 	assert.Equal(t, failed, hoststat.New(folder).CreateError(time.Time{}))
 }

@@ -132,14 +132,17 @@ func (c *Config) settings(ctx context.Context, keeperPassword string) (object, e
 		return nil, err
 	}
 	const scram = "SCRAM-SHA512 SCRAM-SHA256 SCRAM-SHA1"
-	return merge(object{
-		"root": c.root(), "rbac_file": c.path(privilegesFile), "interfaces": ports,
+	started := c.readLaunch()
+	settings := merge(object{
+		"root": cmp.Or(started.Root, c.root()), "rbac_file": c.path(privilegesFile), "interfaces": ports,
 		"logger":          object{"filename": c.path("log/memcached.log")},
 		"stdin_listener":  false, // otherwise the daemon would exit at once under a service manager
 		"xattr_enabled":   true,  // otherwise only users whose names begin with @ would have extended attributes
 		"sasl_mechanisms": scram, "ssl_sasl_mechanisms": scram + " PLAIN", "tcp_user_timeout": 30,
 		"scramsha_fallback_salt": c.fallbackSalt(keeperPassword),
-	}, given), nil
+	}, given)
+	fitConnections(settings, started.OpenFiles)
+	return settings, nil
 }
 
 func merge(defaults, given object) object {

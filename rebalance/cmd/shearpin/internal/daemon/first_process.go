@@ -1,0 +1,62 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+)
+
+// RunAsChild runs the daemon as a child, passes signals on to it, and returns its exit status as a
+// shell would. It is for process 1 of a container, which can't be replaced with the daemon: the
+// kernel would drop a SIGTERM until the daemon has its handler, and would kill the recorder of its
+// errors before that has read the last one. errOut must not block.
+func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOut io.Writer) (status int, err error) {
+	running, err := c.checkAndPrepare(ctx, errOut)
+	if err != nil {
+		return 0, err
+	}
+	defer unlock(running)
+	args, env := c.commandLine()
+	child := exec.CommandContext(ctx, args[0], args[1:]...)
+	child.Dir, child.Env, child.Stdout = c.Folder, env, os.Stdout
+	errIn, err := child.StderrPipe()
+	if err == nil {
+		err = child.Start()
+	}
+	if err != nil {
+		return 0, err
+	}
+	exited := make(chan error, 1)
+	go func() {
+		_ = Accompany(ctx, c.Folder, errIn, errOut) // the exit status matters more than a lost note
+		exited <- child.Wait()
+	}()
+	for passedOn := map[os.Signal]bool{}; ; {
+		select {
+		case next := <-signals:
+			passedOn[next] = true
+			_ = child.Process.Signal(next) // it may have exited just now
+		case err := <-exited:
+			failure, failed := errors.AsType[*exec.ExitError](err)
+			if !failed {
+				return 0, err
+			}
+			switch how, _ := failure.Sys().(syscall.WaitStatus); {
+			case !how.Signaled():
+				return failure.ExitCode(), nil
+			case passedOn[how.Signal()]: // it had no handler yet, and so no bucket
+				return 0, nil
+			default:
+				return 128 + int(how.Signal()), nil
+			}
+		}
+	}
+}
+
+// NoteCleanExit tells the agent that the engine didn't crash, as the engine's unit does.
+func (c *Config) NoteCleanExit() error { return writeNote(c.path(hoststat.StoppedFile), "") }

@@ -1,0 +1,81 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+)
+
+// launch is the content of launchFile: the facts about the engine's process that its settings
+// depend on. The agent writes these settings too, but may have other files and limits. The fields
+// are zero if they are unknown.
+type launch struct {
+	// Root is the folder of the installation.
+	Root      string `json:"root"`
+	OpenFiles uint64 `json:"open_files"`
+}
+
+func (c *Config) readLaunch() (l launch) {
+	text, _ := os.ReadFile(c.path(launchFile)) // releases before 1.2 don't write it
+	if json.Unmarshal(text, &l) != nil {
+		return launch{}
+	}
+	return l
+}
+
+// recordSurroundings tells the agent what the engine's process sees. A failure, as on a full disk
+// or without cgroups, doesn't prevent the start: the agent then reports the memory of the whole
+// machine, and the engine keeps the connection limits that it had.
+func (c *Config) recordSurroundings() {
+	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
+		_ = replace(c.path(hoststat.CgroupFile), own)
+	}
+	_ = noteContainer(c.Folder, hoststat.OwnContainer())
+	if c.Command == Embedded {
+		return
+	}
+	openfiles.Raise()
+	text, err := json.Marshal(launch{Root: c.root(), OpenFiles: openfiles.Limit()})
+	if err != nil || replace(c.path(launchFile), text) != nil {
+		_ = os.Remove(c.path(launchFile)) // it may name an installation that is gone
+	}
+}
+
+func noteContainer(folder string, container hoststat.Container) error {
+	text, err := json.Marshal(container)
+	if err != nil {
+		return err
+	}
+	return writeNote(filepath.Join(folder, hoststat.ContainerFile), string(text))
+}
+
+// containerInterval is the time between two measurements of the engine's container.
+const containerInterval = 5 * time.Second
+
+// watchContainer keeps the record of the engine's container up to date until stop is called.
+// Without a memory limit nothing changes, so nothing is written.
+func watchContainer(ctx context.Context, folder string) (stop func()) {
+	ctx, stop = context.WithCancel(ctx)
+	go func() { // nobody waits for it, because the disk may hang
+		for noted := hoststat.OwnContainer(); timing.Sleep(ctx, containerInterval); {
+			if now := hoststat.OwnContainer(); now != noted && noteContainer(folder, now) == nil {
+				noted = now
+			}
+		}
+	}()
+	return stop
+}
+
+// MayBeInOtherContainer reports whether the daemon's executable is missing here, but may exist
+// where the engine runs. Before the engine's first start, only process 1 can tell that it has a
+// container to itself.
+func (c *Config) MayBeInOtherContainer() bool {
+	_, err := os.Stat(c.Command)
+	return os.IsNotExist(err) && (os.Getpid() == 1 || hoststat.New(c.Folder).InOtherContainer())
+}

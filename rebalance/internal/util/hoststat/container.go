@@ -1,0 +1,43 @@
+package hoststat
+
+import (
+	"encoding/json"
+	"os"
+)
+
+// Container is the content of [ContainerFile]: what only the engine's side can measure, if the
+// agent runs in a container of its own.
+type Container struct {
+	// Memory is the container's limit. It is zero if there is none.
+	Memory Space `json:"memory,omitzero"`
+	// Root is the device of the root file system, or 0 if it is unknown.
+	Root uint64 `json:"root,omitempty"`
+}
+
+// OwnContainer measures the container of this process.
+func OwnContainer() Container {
+	return Container{Memory: containerMemory(os.DirFS("/")), Root: rootDevice()}
+}
+
+func rootDevice() uint64 {
+	root, _ := fileSystem("/") // 0 stands for unknown
+	return root.Device
+}
+
+// container returns the zero value if the engine has recorded nothing, as before 1.2.
+func (m *Meter) container() (c Container) {
+	if json.Unmarshal([]byte(m.readText(ContainerFile)), &c) != nil {
+		return Container{}
+	}
+	return c
+}
+
+// isOther reports whether c is known to have another root file system than this process.
+func (c Container) isOther() bool { return c.Root != 0 && c.Root != rootDevice() }
+
+// InOtherContainer reports whether the engine was last started with another root file system, so
+// that this process doesn't see its program.
+func (m *Meter) InOtherContainer() (other bool) {
+	m.measure(func() { other = m.container().isOther() })
+	return other
+}
