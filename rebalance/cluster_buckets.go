@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -18,8 +19,8 @@ import (
 // CreateBucket creates a bucket on all active members, with a balanced map. It returns when all
 // copies exist, replication runs, and the nodes hand out the map to clients. It fails with
 // [ErrRebalanceRunning] or a similar error while another operation is running, with a
-// *[NotActiveError] if a member is failed over meanwhile, and with an error that wraps
-// store.ErrConflict if the bucket exists.
+// *[NotActiveError] if a member is failed over meanwhile, and with [ErrExists] if the bucket
+// exists.
 //
 // If a member already has documents in a standalone bucket of this name, the cluster takes over
 // that bucket, and the next rebalance builds the replicas. The number of vbuckets has to be the
@@ -33,7 +34,7 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 		if err := c.checkStandbys(ctx, config); err != nil {
 			return err
 		}
-		return c.control.CreateBucket(ctx, deep.Copy(config))
+		return orchestrator.InTurn(ctx, func(ctx context.Context) error { return c.control.CreateBucket(ctx, deep.Copy(config)) })
 	})
 }
 
@@ -124,7 +125,7 @@ func isConfirmed(options []EraseOption) bool {
 }
 
 func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, options []EraseOption) (BucketChange, error) {
-	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
+	return askInTurn(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.Erase(ctx, bucket, deletes, isConfirmed(options))
 	})
 }
@@ -158,7 +159,8 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 			option(&a)
 		}
 	}
-	return c.do(ctx, func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) })
+	adopt := func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) }
+	return c.do(ctx, func(ctx context.Context) error { return orchestrator.InTurn(ctx, adopt) })
 }
 
 // Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns

@@ -24,11 +24,11 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 // AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a
 // node again changes nothing; to bring back a failed-over node, use [Cluster.AddBack].
 //
-// AddNode refuses names with blanks, and names that are in use with another address or group. It
-// also refuses a KV engine that is already a member under another name, with a *[SameEngineError],
-// and one that belongs to another cluster, with a *[NodeTakenError]. A node that does not answer is
-// added anyway. If its engine later turns out to be a member already, or to belong to another
-// cluster, the node is not used.
+// AddNode refuses names with blanks, and with [ErrExists] names that are in use with other
+// settings. It also refuses a KV engine that is already a member under another name, with a
+// *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A node
+// that does not answer is added anyway. If its engine later turns out to be a member already, or to
+// belong to another cluster, the node is not used.
 //
 // A node keeps any standalone buckets that it has served without a manager. If the cluster has a
 // bucket of the same name and both have documents, the node is refused with a
@@ -45,7 +45,7 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 // [Config].KeepRemoved is set. If one KV engine is a member under several names, all but one of the
 // names can be removed; its data stays under the remaining name.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
-	return c.change(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
+	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
 }
 
 // AddBackOption is an option of [Cluster.AddBack].
@@ -74,7 +74,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 			}
 		}
 	}
-	return c.change(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
+	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
 }
 
 // Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that
@@ -113,7 +113,7 @@ func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*
 // [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and
 // with [ErrRebalanceRunning] during a rebalance.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
-	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.GracefulFailover(ctx, slices.Clone(nodes))
 	})
 	return (*Run)(run), err
@@ -122,7 +122,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 // CheckGracefulFailover is like [Cluster.CheckFailover], for [Cluster.GracefulFailover]. It also
 // fails during a rebalance, and with a *[NodeDownError] if a node that has a bucket is down.
 func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*FailoverReport, error) {
-	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
+	return askInTurn(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
 		return c.control.CheckGracefulFailover(ctx, slices.Clone(nodes))
 	})
 }
@@ -136,7 +136,7 @@ func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*F
 // [Cluster.RemoveNode], Promote fails while another operation is running. If the vbucket has an
 // active and you want a diverged copy instead, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	return c.change(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
+	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
 // PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because
@@ -148,7 +148,7 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 // changes each side has. The error is a *[NoKeptCopyError] if there is nothing to promote. Like
 // [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
-	return ask(ctx, c, func(ctx context.Context) (Divergence, error) {
+	return askInTurn(ctx, c, func(ctx context.Context) (Divergence, error) {
 		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
 	})
 }
@@ -179,7 +179,7 @@ func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) erro
 // none. This lets nodes swap addresses; the manager then tells their engines apart by the vbucket
 // copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
-	return c.change(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
+	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
 }
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node

@@ -21,7 +21,7 @@ import (
 // to report their free memory and disk space. An automatic rebuild or failback is stopped for a
 // request that isn't refused.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
-	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.Rebalance(ctx, deep.Copy(request))
 	})
 	return (*Run)(run), err
@@ -30,7 +30,7 @@ func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) 
 // Janitor makes the janitor check all buckets now and returns its report. It fails with
 // [ErrRebalanceRunning] while a rebalance runs.
 func (c *Cluster) Janitor(ctx context.Context) (JanitorReport, error) {
-	return ask(ctx, c, c.control.Repair)
+	return askInTurn(ctx, c, c.control.Repair)
 }
 
 // State returns what the cluster is doing. The result is a single word, and cheap to poll. For
@@ -52,7 +52,7 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 // repair changes that map. Plan fails with [ErrRebalanceRunning] or a similar error while another
 // operation is running, and with a *[NoActive] for a vbucket that cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
-	return ask(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
+	return askInTurn(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
 }
 
 // PendingRetry returns the rebalance that will be retried, nil if there is none.

@@ -769,6 +769,7 @@ var (
 	ErrClosed               = cluster.ErrClosed
 	ErrCopiesInDoubt        = cluster.ErrCopiesInDoubt
 	ErrDeletionNotConfirmed = cluster.ErrDeletionNotConfirmed
+	ErrExists               = cluster.ErrExists
 	ErrExpiryNotConfirmed   = cluster.ErrExpiryNotConfirmed
 	ErrFailoverRunning      = cluster.ErrFailoverRunning
 	ErrForeignStore         = cluster.ErrForeignStore

@@ -100,6 +100,12 @@ type NewBucket struct {
 	Limits []string `json:"limits,omitempty"`
 }
 
+// ThrottleEdit changes the limits in [cluster.Throttle]. Fields that are nil change nothing.
+type ThrottleEdit struct {
+	MovesPerNode   *int   `json:"moves_per_node,omitempty"`
+	BytesPerSecond *int64 `json:"bytes_per_second,omitempty"`
+}
+
 // Erase is the body of a request to flush or delete a bucket.
 type Erase struct {
 	// Confirm is required, because the documents are permanently deleted. Without it, the answer

@@ -183,6 +183,11 @@ func (c *Client) SetThrottle(ctx context.Context, throttle cluster.Throttle) (cl
 	return call[cluster.Throttle](ctx, c, http.MethodPut, "/throttle", throttle)
 }
 
+// EditThrottle is like [Client.SetThrottle], but only replaces the limits that edit has. Since 1.2.
+func (c *Client) EditThrottle(ctx context.Context, edit ThrottleEdit) (cluster.Throttle, error) {
+	return call[cluster.Throttle](ctx, c, http.MethodPatch, "/throttle", edit)
+}
+
 // PendingRetry returns the pending retry of a failed rebalance, or nil if there is none.
 func (c *Client) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error) {
 	return get[*cluster.PendingRetry](ctx, c, "/retry")

@@ -34,8 +34,13 @@ var (
 	ErrRebalanceRunning = errors.New("a rebalance is running")
 	// ErrFailoverRunning means that a failover has to end first.
 	ErrFailoverRunning = errors.New("a failover is running")
-	// ErrMembersChanging means that a membership change has to finish first.
+	// ErrMembersChanging means that a change of members has to finish first. Flushes, deletions and
+	// promotions count as such changes. Calls wait up to a minute for them before they fail.
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
+	// ErrExists means that the name of a new node, bucket, user, scope or collection is taken. The
+	// error also matches [ErrUserExists] for a user, store.ErrConflict for a bucket, and
+	// [ErrInvalidSetting] for the others. Since 1.2.
+	ErrExists = errors.New("already exists")
 	// ErrNoNodesLeft means that a failover or a removal would leave no node that can hold data.
 	ErrNoNodesLeft = errors.New("no node would be left")
 	// ErrStopped is the cause in the report of a rebalance that was stopped on request.

@@ -6,7 +6,8 @@ import (
 )
 
 // A Role lets a user do certain things in a bucket. It is written NAME:BUCKET, such as
-// "data_reader:orders". The bucket * stands for all buckets. The names are:
+// "data_reader:orders"; Couchbase's NAME[BUCKET] is accepted too. The bucket * stands for all
+// buckets. The names are:
 //
 //   - data_reader reads and scans documents.
 //   - data_writer creates, changes and deletes documents, and cannot read them.
@@ -27,7 +28,7 @@ type User struct {
 type Users struct {
 	Users []User `json:"users"`
 	// Behind maps each active node that has not confirmed the latest change to the reason. These
-	// nodes may still accept old passwords and roles.
+	// nodes may still accept old passwords and roles. A change only counts once its call has returned.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 
@@ -66,5 +67,5 @@ var (
 	// ErrUnknownUser means that there is no user with that name.
 	ErrUnknownUser = errors.New("no such user")
 	// ErrUserExists means that there already is a user with that name.
-	ErrUserExists = errors.New("the user already exists")
+	ErrUserExists = fmt.Errorf("the user %w", ErrExists)
 )

@@ -181,6 +181,7 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	refused(api.AbortMove(ctx, client.Current, client.Move{Bucket: "none"}))
 	ok(api.Resume(ctx, client.Current))
 	ok(api.Stop(ctx, client.Current))
+	ok(api.EditThrottle(ctx, client.ThrottleEdit{MovesPerNode: new(2)}))
 	ok(api.SetThrottle(ctx, cluster.Throttle{}))
 	ok(api.Janitor(ctx))
 	plan, err := api.Plan(ctx, client.RebalanceRequest{})

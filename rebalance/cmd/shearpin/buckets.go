@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -70,6 +71,7 @@ type bucketsCreateCommand struct {
 	Backend  string               `placeholder:"NAME" help:"Use the storage back end magma, which is untested. Cannot be changed later."`
 
 	bucketSettingFlags
+	creation
 }
 
 // bucketSettingFlags are the flags for [rebalance.BucketSettings].
@@ -96,13 +98,40 @@ func (c *bucketsCreateCommand) validate() error {
 }
 
 func (c *bucketsCreateCommand) run(s streams) int {
-	bucket := settings.Merge(client.Bucket{Name: c.Name}, c)
+	bucket, done := settings.Merge(client.Bucket{Name: c.Name}, c), "created "+c.Name
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
-		return api.CreateBucket(ctx, bucket)
+		made, refusal := api.CreateBucket(ctx, bucket)
+		if !c.mayExist(refusal) {
+			return made, refusal
+		}
+		all, err := api.Buckets(ctx)
+		i := slices.IndexFunc(all, func(b rebalance.BucketStatus) bool { return b.Name == c.Name })
+		if i < 0 {
+			return made, cmp.Or(err, refusal)
+		}
+		done = c.Name + " already exists"
+		return client.NewBucket{Bucket: settings.Merge(bucket, all[i]), Limits: all[i].Limits}, c.compare(all[i])
 	}, func(screen *console.Console, made client.NewBucket) {
-		screen.Step("created " + c.Name)
+		screen.Step(done)
 		screen.Limits(c.Name, made.Limits)
 	})
+}
+
+// compare fails if an existing bucket lacks a setting that was typed. Defaults don't count, because
+// the bucket may have been edited since.
+func (c *bucketsCreateCommand) compare(existing rebalance.BucketStatus) error {
+	var found differences
+	for _, setting := range settings.Table(existing.Kind) {
+		has, given := setting.OrDefault(existing), setting.In(c)
+		flag := "--" + strings.ReplaceAll(setting.Name, "_", "-")
+		switch {
+		case setting.Name == settings.Quota && (c.QuotaMiB != 0 || slices.Contains(c.typed, flag)):
+			found.compare(setting.Name, config.Bytes(existing.QuotaBytes).String(), config.Bytes(c.Quota).String())
+		case slices.Contains(c.typed, flag) && given != "" && (given != settings.Couchstore || has != ""):
+			found.compare(setting.Name, has, given)
+		}
+	}
+	return found.refusal("bucket " + c.Name)
 }
 
 // bucketsEditCommand changes the settings of a bucket.
@@ -227,30 +256,39 @@ type (
 	bucketsDeleteCommand struct {
 		managerFlags
 		confirmation
+		deletion
 
 		Name string `arg:"" help:"The bucket."`
 	}
 )
 
 func (c *bucketsFlushCommand) run(s streams) int {
-	return c.erase(&c.managerFlags, (*client.Client).FlushBucket, c.Name, "flushed", s)
+	return c.erase(&c.managerFlags, (*client.Client).FlushBucket, c.Name, "flushed", deletion{}, s)
 }
 
 func (c *bucketsDeleteCommand) run(s streams) int {
-	return c.erase(&c.managerFlags, (*client.Client).DeleteBucket, c.Name, "deleted", s)
+	return c.erase(&c.managerFlags, (*client.Client).DeleteBucket, c.Name, "deleted", c.deletion, s)
 }
 
 // eraser flushes or deletes a bucket.
 type eraser func(*client.Client, context.Context, string, client.Erase) (rebalance.BucketChange, error)
 
-func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string, s streams) int {
+func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string, d deletion, s streams) int {
+	gone := false
 	return call(f, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
 		err = c.ask(ctx, bucket, f.JSON, s, func(confirmed bool) (err error) {
 			change, err = erase(api, ctx, bucket, client.Erase{Confirm: confirmed})
 			return err
 		})
+		if gone = d.isGone(err); gone {
+			return change, nil
+		}
 		return change, err
 	}, func(screen *console.Console, change rebalance.BucketChange) {
+		if gone {
+			screen.Step(bucket + " does not exist")
+			return
+		}
 		screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
 		showPending(screen, change.Waiting)
 		if len(change.Serving) > 0 {

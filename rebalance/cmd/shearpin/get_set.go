@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
@@ -38,7 +40,9 @@ type (
 // documentFlags select a document and the way to reach it.
 type documentFlags struct {
 	Bucket string `arg:"" help:"The bucket."`
-	Key    string `arg:"" help:"The document's key, in the default collection."`
+	Key    string `arg:"" help:"The document's key."`
+
+	Collection string `placeholder:"SCOPE.NAME" help:"The document's collection, such as shop.carts. Default: the default collection."`
 
 	accessFlags
 
@@ -60,7 +64,12 @@ type accessFlags struct {
 // maxValue is the largest document value that KV engines accept, in bytes.
 const maxValue = 20 << 20
 
-func (f *documentFlags) validate() error { return f.check(f.Bucket, f.Timeout) }
+func (f *documentFlags) validate() error {
+	if scope, name, _ := strings.Cut(f.Collection, "."); f.Collection != "" && (scope == "" || name == "") {
+		return badFlag("--collection", f.Collection, "must name a scope too, as in shop.carts or _default.carts")
+	}
+	return f.check(f.Bucket, f.Timeout)
+}
 
 func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 	for _, addr := range f.Node {
@@ -171,9 +180,57 @@ func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error
 	return nil
 }
 
-// request sends one request to the document's active node, and returns the exit status.
+// connect returns a client for the bucket. Only a client that needs collections asks for them.
+func (f *documentFlags) connect(options kvclient.Options) *route.Client {
+	if f.Collection == "" {
+		return route.New(route.Options(options))
+	}
+	return route.New(route.Options(options), mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections)
+}
+
+// wireKey returns the key as it is sent: after the collection's ID, if a collection is given.
+func (f *documentFlags) wireKey(ctx context.Context, bucket *route.Client) (key string, err error) {
+	if f.Collection == "" {
+		return f.Key, nil
+	}
+	err = bucket.Follow(ctx, f.Key, route.Read, func(ctx context.Context, node *kv.Client, _ uint16) error {
+		answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpGetCollectionID, Value: []byte(f.Collection)})
+		if err != nil {
+			return err
+		}
+		const manifestUID, id = 8, 4 // the sizes of the extras
+		if answer.Status() != mcbp.StatusSuccess || len(answer.Extras()) != manifestUID+id {
+			return &kv.StatusError{Op: mcbp.OpGetCollectionID, Status: answer.Status()}
+		}
+		key = string(mcbp.AppendCollectionID(nil, binary.BigEndian.Uint32(answer.Extras()[manifestUID:]))) + f.Key
+		return nil
+	})
+	return key, err
+}
+
+// explain rewords the errors that mean that something doesn't exist.
+func (f *documentFlags) explain(err error) error {
+	var missing string
+	switch {
+	case errors.Is(err, mcbp.StatusUnknownScope), errors.Is(err, mcbp.StatusUnknownCollection):
+		missing = fmt.Sprintf("collection %q", f.Collection)
+		if f.Collection == "" {
+			missing = "default collection"
+		}
+	case !errors.Is(err, mcbp.StatusKeyNotFound):
+		return err
+	case f.Collection == "":
+		missing = fmt.Sprintf("document %q", f.Key)
+	default:
+		missing = fmt.Sprintf("document %q in %s", f.Key, f.Collection)
+	}
+	return &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no %s", f.Bucket, missing)}
+}
+
+// request sends one request to the document's active node, and returns the exit status. send gets
+// the key as it is sent.
 func (f *documentFlags) request(
-	s streams, send func(context.Context, *kvclient.Client) (kv.Item, error), show func(documentJSON, []byte) error,
+	s streams, send func(ctx context.Context, bucket *route.Client, key string) (kv.Item, error), show func(documentJSON, []byte) error,
 ) int {
 	if hasInvalidUTF8(s.args) {
 		return fail(errors.New("arguments must be UTF-8; pass binary values on standard input"), exitUsage, s)
@@ -184,17 +241,18 @@ func (f *documentFlags) request(
 	if err != nil {
 		return reportError(err, exitUsage, f.JSON, s)
 	}
-	bucket := kvclient.New(options)
+	bucket := f.connect(options)
 	defer bucket.Close()
-	if err := findBucket(ctx, bucket, f.Bucket); err != nil {
+	if err := findBucket(ctx, (*kvclient.Client)(bucket), f.Bucket); err != nil {
 		return reportError(err, exitFailed, f.JSON, s)
 	}
-	item, err := send(ctx, bucket)
-	if errors.Is(err, mcbp.StatusKeyNotFound) {
-		err = &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no document %q", f.Bucket, f.Key)}
-	}
-	var m *kvclient.Map
+	var item kv.Item
+	key, err := f.wireKey(ctx, bucket)
 	if err == nil {
+		item, err = send(ctx, bucket, key)
+	}
+	var m *route.Map
+	if err = f.explain(err); err == nil {
 		m, err = bucket.Map(ctx)
 	}
 	if err == nil {
@@ -206,7 +264,13 @@ func (f *documentFlags) request(
 }
 
 func (c *getCommand) run(s streams) int {
-	get := func(ctx context.Context, bucket *kvclient.Client) (kv.Item, error) { return bucket.Get(ctx, c.Key) }
+	get := func(ctx context.Context, bucket *route.Client, key string) (item kv.Item, err error) {
+		err = bucket.Follow(ctx, c.Key, route.Read, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
+			item, err = node.Get(ctx, vb, key)
+			return err
+		})
+		return item, err
+	}
 	return c.request(s, get, func(doc documentJSON, value []byte) (err error) {
 		switch {
 		case c.JSON && utf8.Valid(value):
@@ -225,16 +289,20 @@ func (c *getCommand) run(s streams) int {
 }
 
 func (c *setCommand) run(s streams) int {
-	return c.request(s, func(ctx context.Context, bucket *kvclient.Client) (item kv.Item, err error) {
+	return c.request(s, func(ctx context.Context, bucket *route.Client, key string) (item kv.Item, err error) {
 		if item.Value, err = c.value(ctx, s); err != nil {
 			return item, err
 		}
 		item.Flags = formatOf(item.Value)
+		kind, set := route.PlainWrite, (*kv.Client).Set
 		if c.Durable {
-			item.CAS, err = bucket.SetDurably(ctx, c.Key, item)
-		} else {
-			item.CAS, err = bucket.Set(ctx, c.Key, item)
+			kind, set = route.DurableWrite, (*kv.Client).SetDurably
 		}
+		err = bucket.Follow(ctx, c.Key, kind, func(ctx context.Context, node *kv.Client, vb uint16) error {
+			token, err := set(node, ctx, vb, key, item.Value, 0, item.Flags, 0)
+			item.CAS = token.CAS
+			return err
+		})
 		return item, err
 	}, func(doc documentJSON, value []byte) error {
 		if c.JSON {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -38,6 +40,7 @@ func (c *nodesListCommand) run(s streams) int {
 
 type nodesAddCommand struct {
 	managerFlags
+	creation
 
 	Node       string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
 	Agent      string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager runs the node's incoming replication."`
@@ -56,7 +59,7 @@ func (c *nodesAddCommand) validate() (err error) {
 
 func (c *nodesAddCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
-		member, err := api.AddNode(ctx, c.node)
+		member, existed, err := c.add(ctx, api)
 		if err != nil {
 			return err
 		}
@@ -69,6 +72,10 @@ func (c *nodesAddCommand) run(s streams) int {
 					c.node.Name, advice.FailedOver(c.node.Name).Command))
 				return
 			}
+			if existed {
+				screen.Step(c.node.Name + " is already a member")
+				return
+			}
 			screen.Step(fmt.Sprintf("added %s; %s moves vbuckets to it", c.node.Name, advice.Added().Command))
 			if node := c.awaitContact(ctx, api); mayBeStarting(node) {
 				screen.Step(fmt.Sprintf("but %s is not up yet: %s", c.node.Name, node.Reason))
@@ -78,6 +85,36 @@ func (c *nodesAddCommand) run(s streams) int {
 		})
 		return nil
 	})
+}
+
+// add adds the node. The manager accepts a repetition, but only if all settings are the same, even
+// those that the command line omits.
+func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member rebalance.Member, existed bool, err error) {
+	find := func() (rebalance.Member, bool) {
+		members, _ := api.Nodes(ctx) // if this fails, the manager's answer to the request counts
+		i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == c.node.Name })
+		if i < 0 {
+			return rebalance.Member{}, false
+		}
+		return members[i], true
+	}
+	if c.IfNotExists {
+		_, existed = find()
+	}
+	member, refusal := api.AddNode(ctx, c.node)
+	if !c.mayExist(refusal) {
+		return member, existed, refusal
+	}
+	if member, existed = find(); !existed {
+		return member, false, refusal
+	}
+	var found differences
+	found.compare("address", member.Addr, c.node.Addr)
+	found.compare("group", member.Group, cmp.Or(c.node.Group, member.Group))
+	found.compare("agent", member.Agent, cmp.Or(c.Agent, member.Agent))
+	found.compare("external address", member.External, cmp.Or(c.External, member.External))
+	found.compare("system port", strconv.Itoa(member.SystemPort), strconv.Itoa(cmp.Or(c.SystemPort, member.SystemPort)))
+	return member, true, found.refusal("node " + c.node.Name)
 }
 
 // firstContactTimeout is how long a command waits for the manager to reach a new node.
@@ -118,14 +155,19 @@ func (c *nodesAddCommand) awaitContact(ctx context.Context, api *client.Client) 
 
 type nodesRemoveCommand struct {
 	managerFlags
+	deletion
 
 	Name string `arg:"" help:"The node."`
 }
 
 func (c *nodesRemoveCommand) run(s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
-		return struct{}{}, api.RemoveNode(ctx, c.Name)
-	}, fixedText[struct{}]("removed %s; remove it from the configuration too", c.Name))
+	done := "removed " + c.Name + "; remove it from the configuration too"
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ struct{}, err error) {
+		if err = api.RemoveNode(ctx, c.Name); c.isGone(err) {
+			done, err = c.Name+" is not a member", nil
+		}
+		return struct{}{}, err
+	}, func(screen *console.Console, _ struct{}) { screen.Step(done) })
 }
 
 // nodesEditCommand changes the settings of a node, or the addresses of several.

@@ -129,6 +129,15 @@ func hasLostVBuckets(status client.Status) bool {
 	})
 }
 
+// isOvertaken reports whether a step was refused because another command has acted since the status
+// was read.
+func isOvertaken(err error) bool {
+	return hasCode(err, client.CodeRunning) || hasCode(err, client.CodeFailover) || hasCode(err, client.CodeUnknownNode)
+}
+
+// maxRetirementSteps ends a retirement that is overtaken for ever.
+const maxRetirementSteps = 1000
+
 func (c *nodesRetireCommand) run(s streams) int {
 	if c.Check {
 		return c.check(s)
@@ -138,8 +147,9 @@ func (c *nodesRetireCommand) run(s streams) int {
 		next = nextRetirement(status.Status, c.Names, time.Now())
 		return next.waitFor
 	}}
-	var failedOn []string                  // the nodes that the last rebalance could not empty
-	for step := range 3*len(c.Names) + 2 { // each node takes at most three steps
+	var failedOn []string       // the nodes that the last rebalance could not empty
+	steps := 3*len(c.Names) + 2 // each node takes at most three, unless other commands get in between
+	for step := 0; step < min(steps, maxRetirementSteps); step++ {
 		status, exit := wait.await(s)
 		if step == 0 && exit == exitComplete {
 			c.warnOfUnknownNames(status.Members, s)
@@ -151,10 +161,15 @@ func (c *nodesRetireCommand) run(s streams) int {
 		case next.empty != nil && slices.Equal(next.empty, failedOn):
 			exit = exitFailed
 		case next.empty != nil:
-			exit = c.follow(func(api *client.Client, ctx context.Context) (client.Started, error) {
-				return api.Rebalance(ctx, client.RebalanceRequest{Remove: next.empty})
+			var refusal error
+			exit = c.follow(func(api *client.Client, ctx context.Context) (started client.Started, err error) {
+				started, refusal = api.Rebalance(ctx, client.RebalanceRequest{Remove: next.empty})
+				return started, refusal
 			}, s)
-			if exit == exitFailed { // a node that has just died still shows as up, so check again
+			if isOvertaken(refusal) {
+				exit = exitComplete
+				steps++
+			} else if exit == exitFailed { // a node that has just died still shows as up, so check again
 				failedOn, exit = next.empty, exitComplete
 			}
 		case next.remove == nil:
@@ -164,7 +179,13 @@ func (c *nodesRetireCommand) run(s streams) int {
 		case hasLostVBuckets(status):
 			exit = c.status(errLostVBuckets, s)
 		default:
-			exit = c.ask(s, func(ctx context.Context, api *client.Client) error { return api.RemoveNode(ctx, next.remove[0]) })
+			exit = c.ask(s, func(ctx context.Context, api *client.Client) error {
+				if err := api.RemoveNode(ctx, next.remove[0]); !isOvertaken(err) {
+					return err
+				}
+				steps++
+				return nil
+			})
 		}
 		if exit != exitComplete {
 			return exit

@@ -10,12 +10,14 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -93,7 +95,7 @@ func (c *storeRestoreCommand) run(s streams) int {
 	if file.Etcd != nil {
 		made, err = "the store in etcd", restoreEtcd(backup, file, logOf(file.Log, slog.LevelError, s.err))
 	} else {
-		err = restore(backup, made)
+		err = filelock.InFolder(filepath.Dir(made), func() error { return restore(backup, made) })
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -26,16 +27,19 @@ func (c *throttleCommand) validate() error {
 
 func (c *throttleCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Throttle, error) {
-		now, err := api.Throttle(ctx)
-		if err != nil || (c.MovesPerNode == nil && c.BytesPerSecond == nil) {
+		edit := client.ThrottleEdit{MovesPerNode: c.MovesPerNode, BytesPerSecond: (*int64)(c.BytesPerSecond)}
+		if edit == (client.ThrottleEdit{}) {
+			return api.Throttle(ctx)
+		}
+		now, err := api.EditThrottle(ctx, edit)
+		if !hasCode(err, client.CodeNotFound) { // a manager before 1.2 can only replace both limits
 			return now, err
 		}
-		if c.MovesPerNode != nil {
-			now.MovesPerNode = *c.MovesPerNode
+		if now, err = api.Throttle(ctx); err != nil {
+			return now, err
 		}
-		if c.BytesPerSecond != nil {
-			now.BytesPerSecond = int64(*c.BytesPerSecond)
-		}
+		now.MovesPerNode = *cmp.Or(edit.MovesPerNode, &now.MovesPerNode)
+		now.BytesPerSecond = *cmp.Or(edit.BytesPerSecond, &now.BytesPerSecond)
 		return api.SetThrottle(ctx, now)
 	}, (*console.Console).Throttle)
 }

@@ -1,15 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
 )
 
 // usersCommand manages the accounts of applications.
@@ -26,6 +29,7 @@ type (
 		userFlags
 		roleFlags
 		passwordFlags
+		creation
 	}
 	usersEditCommand struct {
 		userFlags
@@ -38,17 +42,22 @@ type (
 		KeepOld bool `help:"Keep the current password valid too, until you revoke it with --drop-old."`
 		DropOld bool `help:"Revoke the older of the user's two passwords, without setting a new one."`
 	}
-	usersRemoveCommand struct{ userFlags }
+	usersRemoveCommand struct {
+		userFlags
+		deletion
+	}
 )
 
 type userFlags struct {
 	managerFlags
 
 	Name string `arg:"" help:"The user's name."`
+	// unchanged says why there was nothing to do.
+	unchanged string
 }
 
 type roleFlags struct {
-	Role []cluster.Role `required:"" placeholder:"ROLE:BUCKET" help:"data_reader, data_writer, data_dcp_reader, bucket_full_access or scope_admin. BUCKET may be *. Repeatable."`
+	Role []cluster.Role `required:"" placeholder:"ROLE:BUCKET" help:"data_reader, data_writer, data_dcp_reader, bucket_full_access or scope_admin. BUCKET may be *. ROLE[BUCKET] works too. Repeatable."`
 }
 
 type passwordFlags struct {
@@ -74,9 +83,15 @@ func (f *userFlags) validate() error {
 // yet, because a script may be about to rely on the change.
 func (f *userFlags) change(s streams, generated string, send func(context.Context, *client.Client) (cluster.Users, error)) int {
 	changed, status := query(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (changedUsers, error) {
-		users, err := send(ctx, api)
-		return changedUsers{users, generated}, err
+		all, err := send(ctx, api)
+		if f.unchanged != "" {
+			generated = ""
+		}
+		return changedUsers{all, generated}, err
 	}, func(screen *console.Console, answer changedUsers) {
+		if f.unchanged != "" {
+			screen.Step(f.unchanged)
+		}
 		screen.Users(answer.Users)
 		if generated != "" {
 			fmt.Fprintf(s.out, "\nThe password of %s, which cannot be shown again: %s\n", f.Name, generated)
@@ -110,13 +125,29 @@ func (c *usersListCommand) run(s streams) int {
 
 func (c *usersAddCommand) run(s streams) int {
 	return c.withPassword(c.passwordFlags, s, func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
-		return api.AddUser(ctx, cluster.NewUser{Name: c.Name, Roles: c.Role, Password: password})
+		roles := users.Canonical(c.Role) // managers before 1.2 know only one spelling
+		all, refusal := api.AddUser(ctx, cluster.NewUser{Name: c.Name, Roles: roles, Password: password})
+		if !c.mayExist(refusal) {
+			return all, refusal
+		}
+		all, err := api.Users(ctx)
+		i := slices.IndexFunc(all.Users, func(u cluster.User) bool { return u.Name == c.Name })
+		if i < 0 {
+			return cluster.Users{}, cmp.Or(err, refusal)
+		}
+		var found differences
+		found.compare("the roles", fmt.Sprint(all.Users[i].Roles), fmt.Sprint(roles))
+		if err := found.refusal("user " + c.Name); err != nil {
+			return cluster.Users{}, err
+		}
+		c.unchanged = c.Name + " already exists, and keeps its password"
+		return all, nil
 	})
 }
 
 func (c *usersEditCommand) run(s streams) int {
 	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
-		return api.EditUser(ctx, c.Name, cluster.UserEdit{Roles: c.Role})
+		return api.EditUser(ctx, c.Name, cluster.UserEdit{Roles: users.Canonical(c.Role)})
 	})
 }
 
@@ -139,6 +170,11 @@ func (c *usersPasswordCommand) run(s streams) int {
 
 func (c *usersRemoveCommand) run(s streams) int {
 	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
-		return api.RemoveUser(ctx, c.Name)
+		all, err := api.RemoveUser(ctx, c.Name)
+		if c.isGone(err) {
+			c.unchanged = c.Name + " does not exist"
+			return api.Users(ctx) // a node may still lack an earlier removal
+		}
+		return all, err
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -30,8 +31,11 @@ type bucketExists string
 
 func (e bucketExists) Error() string { return fmt.Sprintf("bucket %q exists", string(e)) }
 
-// Is makes the error match [store.ErrConflict], whose own text is about concurrent writes.
-func (e bucketExists) Is(target error) bool { return target == store.ErrConflict }
+// Is makes the error match [cluster.ErrExists], and [store.ErrConflict], whose own text is about
+// concurrent writes.
+func (e bucketExists) Is(target error) bool {
+	return target == cluster.ErrExists || target == store.ErrConflict
+}
 
 // standaloneBuckets finds standalone buckets on members, and takes them over.
 type standaloneBuckets struct {
@@ -227,6 +231,17 @@ func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.
 	default:
 		return false, err
 	}
+}
+
+// CheckName returns the error of TakeOrConfigure if that would only say that the name is in use.
+func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error {
+	if _, err := b.Buckets.Get(ctx, bucket); err != nil {
+		return catalog.IgnoreNotFound(err)
+	}
+	if taken, err := b.Creator.TakenOver(ctx, bucket); err != nil || taken {
+		return err
+	}
+	return bucketExists(bucket)
 }
 
 // configure applies the settings of a create request to a bucket that was taken over. For any other

@@ -30,7 +30,7 @@ import (
 // steps.
 func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig) error {
 	if err := c.checkIdle(ctx); err != nil {
-		return err
+		return cmp.Or(c.Janitor.Standalone.CheckName(ctx, config.Name), err)
 	}
 	taken, err := c.Janitor.Standalone.TakeOrConfigure(ctx, config)
 	if err == nil && !taken {
@@ -46,11 +46,11 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 		}
 		c.sendEdit(ctx, doc, cluster.BucketEdit{BucketSettings: config.BucketSettings})
 	}
-	report, err := c.repair(ctx, reasonCreated, config.Name)
-	if err != nil {
-		return err
+	problem, err := c.repairChanged(ctx, reasonCreated, config.Name)
+	if errors.Is(err, cluster.ErrMembersChanging) { // don't wrap it, or the caller would create the bucket again
+		return fmt.Errorf("bucket %q has been created, but is not ready yet, because %s", config.Name, err.Error())
 	}
-	if err := report.Problem(); err != nil {
+	if err := cmp.Or(err, problem); err != nil {
 		return err
 	}
 	return c.Buckets.PublishAndWait(ctx, config.Name)
@@ -136,6 +136,11 @@ func (c *Control) CreateBucket(ctx context.Context, config cluster.BucketConfig)
 	if err != nil {
 		return err
 	}
+	done, err := c.bucketEdits.Take(ctx, config.Name, "")
+	if err != nil {
+		return err
+	}
+	defer done()
 	if err := c.createBucket(ctx, config); err != nil {
 		return err
 	}
@@ -147,6 +152,11 @@ func (c *Control) CreateBucket(ctx context.Context, config cluster.BucketConfig)
 
 // EditBucket implements Cluster.EditBucket.
 func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
+	done, err := c.bucketEdits.Take(ctx, bucket, "")
+	if err != nil {
+		return change, err
+	}
+	defer done()
 	if edit.MaxTTL != "" {
 		err = c.editTTLs(ctx, bucket, func(e ttlEdit) (err error) {
 			change, err = e.editBucketTTL(ctx, edit)
@@ -455,8 +465,8 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 		return change, err
 	}
 	if !e.deletes { // the replicas are empty, and have no streams yet; the status shows what cannot be repaired
-		_, err = c.repair(ctx, reasonFlushed, e.bucket)
-		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) {
+		_, err = c.repairChanged(ctx, reasonFlushed, e.bucket)
+		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
 			return change, err
 		}
 	}

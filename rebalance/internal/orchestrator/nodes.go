@@ -29,6 +29,11 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 	if err := c.Members.Check(node); err != nil {
 		return err
 	}
+	done, err := c.additions.Take(ctx, "", node.Name)
+	if err != nil {
+		return err
+	}
+	defer done()
 	if node.Agent != "" {
 		if err := c.Leadership.Take(ctx); err != nil {
 			return err
@@ -43,14 +48,14 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 		}
 	}
 	added := false
-	err := c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+	err = c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		added = false
 		for _, known := range doc.Members {
 			if known.Node == node {
 				return nil
 			}
 			if known.Name == node.Name {
-				return fmt.Errorf("%w: node name %q is taken by %s", cluster.ErrInvalidSetting, node.Name, known.Addr)
+				return nameTaken(known.Node)
 			}
 		}
 		if err := catalog.CheckNewName(node.Name); err != nil {
@@ -71,6 +76,17 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 		}
 	}
 	return nil
+}
+
+// nameTaken is the error for adding a node under the name of this member.
+type nameTaken cluster.Node
+
+func (e nameTaken) Error() string {
+	return fmt.Sprintf("%v: node name %q is taken by %s", cluster.ErrInvalidSetting, e.Name, e.Addr)
+}
+
+func (e nameTaken) Is(target error) bool {
+	return target == cluster.ErrExists || target == cluster.ErrInvalidSetting
 }
 
 // RemoveNode implements Cluster.RemoveNode.

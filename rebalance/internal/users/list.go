@@ -98,6 +98,7 @@ func (l List) edit(name string, e cluster.UserEdit) (_ List, err error) {
 		return nil, invalid("keeping the old password needs a new one")
 	case e.DropOld && e.Password != "":
 		return nil, invalid("dropping the old password cannot be combined with a new one")
+	case e.KeepOld && a.Hashes.newest().accepts(e.Password): // the edit is being repeated
 	case e.KeepOld && a.Hashes.count() > 1:
 		return nil, invalid("%s already has two passwords: drop the old one first", name)
 	case e.DropOld:
@@ -120,7 +121,7 @@ func (l List) edit(name string, e cluster.UserEdit) (_ List, err error) {
 }
 
 func (l List) with(name string, a account) (List, error) {
-	a.Roles = slices.Compact(slices.Sorted(slices.Values(a.Roles)))
+	a.Roles = Canonical(a.Roles)
 	next := List{}
 	maps.Copy(next, l)
 	next[name] = a

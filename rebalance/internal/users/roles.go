@@ -2,6 +2,7 @@ package users
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -36,6 +37,21 @@ var roles = map[string]grant{
 	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}},
 }
 
+// Canonical returns roles as they are stored: sorted, without duplicates, and spelled NAME:BUCKET.
+// Couchbase's spelling is NAME[BUCKET], where :* may follow for all scopes, and for all collections.
+func Canonical(given []cluster.Role) (all []cluster.Role) {
+	for _, role := range given {
+		if found := couchbaseRole.FindStringSubmatch(string(role)); found != nil {
+			role = cluster.Role(found[1] + ":" + found[2])
+		}
+		all = append(all, role)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+var couchbaseRole = regexp.MustCompile(`^(\w+)\[([^\]]*?)(?::\*){0,2}\]$`)
+
 func split(role cluster.Role) (name, bucket string) {
 	name, bucket, _ = strings.Cut(string(role), ":")
 	return name, bucket
@@ -45,7 +61,7 @@ func checkRoles(given []cluster.Role) error {
 	if len(given) == 0 {
 		return invalid("a user needs at least one role")
 	}
-	for _, role := range given {
+	for _, role := range Canonical(given) {
 		name, bucket := split(role)
 		if _, known := roles[name]; !known || bucket == "" {
 			return invalid("role %q must be NAME:BUCKET or NAME:*, with one of the names %s",

@@ -43,6 +43,9 @@ type Service struct {
 
 	mu    sync.Mutex
 	nodes map[string]delivery
+	// awaited is the latest revision whose first delivery is over. Nodes aren't behind for lacking a
+	// later one, because its caller is still waiting.
+	awaited uint64
 }
 
 // delivery is the outcome of the last attempt for a node. instance identifies the agent's process.
@@ -57,7 +60,17 @@ func (s *Service) Load(ctx context.Context) error {
 	if err := s.Stored.Load(ctx); err != nil || s.Stored.Last() == nil {
 		return err
 	}
-	return s.publish(s.list())
+	if err := s.publish(s.list()); err != nil {
+		return err
+	}
+	s.await(s.latest.Load().Revision)
+	return nil
+}
+
+func (s *Service) await(revision uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.awaited = max(s.awaited, revision)
 }
 
 func (s *Service) list() List {
@@ -130,13 +143,16 @@ func (s *Service) Remove(ctx context.Context, name string) error {
 	return s.change(ctx, func(l List) (List, error) { return l.remove(name) })
 }
 
-// change stores a change, and tries once to deliver it.
+// change stores a change, and tries once to deliver it. It also delivers if it finds that the change
+// has been made, perhaps by a call that is still running, because the caller may rely on that.
 func (s *Service) change(ctx context.Context, edit func(List) (List, error)) error {
-	if err := s.save(ctx, edit); err != nil {
-		return err
+	err := s.save(ctx, edit)
+	isMade := err == nil || errors.Is(err, cluster.ErrUserExists) || errors.Is(err, cluster.ErrUnknownUser)
+	if latest := s.latest.Load(); isMade && latest != nil {
+		s.deliverAll(ctx)
+		s.await(latest.Revision)
 	}
-	s.deliverAll(ctx)
-	return nil
+	return err
 }
 
 func (s *Service) save(ctx context.Context, edit func(List) (List, error)) error {
@@ -166,11 +182,13 @@ func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
 }
 
-// Behind returns the nodes that have not confirmed the latest list, with the reasons. A failed-over
-// node only counts while it serves a bucket.
+// Behind returns the nodes that have not confirmed all completed changes, with the reasons. A
+// failed-over node only counts while it serves a bucket.
 func (s *Service) Behind() map[string]string {
-	latest := s.latest.Load()
-	if latest == nil {
+	s.mu.Lock()
+	awaited := s.awaited
+	s.mu.Unlock()
+	if awaited == 0 {
 		return s.behindLostList()
 	}
 	behind, none := map[string]string{}, len(s.list()) == 0
@@ -179,7 +197,7 @@ func (s *Service) Behind() map[string]string {
 	for _, node := range slices.Concat(active, serving) {
 		peer, _ := s.Agents.Peer(node.Name)
 		switch last := s.lastTo(node.Name); {
-		case last.revision == latest.Revision && last.err == nil:
+		case last.revision >= awaited && last.err == nil:
 		case none && (node.Agent == "" || isUnmanaged(last.err)): // the node never had any users from us
 		case node.Agent == "":
 			behind[node.Name] = "it has no agent"

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 )
 
 // Pairs specifies the certificate and key pairs that [Issue] creates.
@@ -57,9 +58,15 @@ func Issue(dir string, pairs Pairs) (written []string, err error) {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
+	err = filelock.InFolder(dir, i.issueAll) // or two commands might each create a CA
+	return i.written, err
+}
+
+func (i *issuer) issueAll() (err error) {
 	if err := i.open(); err != nil {
-		return i.written, err
+		return err
 	}
+	pairs := i.pairs
 	for _, name := range pairs.Managers {
 		err = errors.Join(err, i.issuePeer("manager-", name, Manager, x509.ExtKeyUsageClientAuth))
 	}
@@ -69,7 +76,7 @@ func Issue(dir string, pairs Pairs) (written []string, err error) {
 	for _, name := range slices.Sorted(maps.Keys(pairs.Servers)) {
 		err = errors.Join(err, i.issueServer(name, pairs.Servers[name]))
 	}
-	return i.written, err
+	return err
 }
 
 // issuer issues certificates with a CA that is stored in a folder.

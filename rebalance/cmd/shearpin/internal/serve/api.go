@@ -91,6 +91,7 @@ func (m *Manager) routes() []route {
 			return m.cluster.Throttle(), nil
 		})),
 		change("PUT", "/throttle", quick, withBody(m.setThrottle)),
+		change("PATCH", "/throttle", quick, withBody(m.editThrottle)),
 		get("/maintenance", withoutBody(m.maintenance)),
 		change("PUT", "/maintenance", quick, withBody(m.startMaintenance)),
 		change("DELETE", "/maintenance", quick, withoutBody(m.endMaintenance)),
@@ -110,7 +111,7 @@ func (m *Manager) routes() []route {
 			return m.cluster.Members(ctx)
 		})),
 		create("/nodes", quick, withBody(m.addNode)),
-		change("DELETE", "/nodes/{name}", quick, withoutBody(m.removeNode)),
+		change("DELETE", "/nodes/{name}", long, withoutBody(m.removeNode)),
 		change("POST", "/nodes/{name}/add-back", long, withBody(m.addBack)),
 		change("PATCH", "/nodes/{name}", long, withBody(m.editNode)),
 		change("PATCH", "/nodes", long, withBody(m.editNodes)),

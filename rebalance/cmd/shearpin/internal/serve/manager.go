@@ -55,6 +55,8 @@ type Manager struct {
 	// lostButAnswering is as in client.Managers, or nil.
 	lostButAnswering atomic.Pointer[[]rebalance.Node]
 
+	// throttling is held while a request edits the throttle.
+	throttling sync.Mutex
 	// diagnosing is a semaphore that holds an entry for each part of a bug report that
 	// is being written.
 	diagnosing chan struct{}

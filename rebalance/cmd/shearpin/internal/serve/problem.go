@@ -35,7 +35,7 @@ var kinds = []struct {
 	{matches(rebalance.ErrMapChanged), http.StatusConflict, client.CodeConflict},
 	{matches(rebalance.ErrNoReport), http.StatusNotFound, client.CodeNotFound},
 	{matches(cluster.ErrUnknownUser), http.StatusNotFound, client.CodeNotFound},
-	{matches(cluster.ErrUserExists), http.StatusConflict, client.CodeExists},
+	{matches(cluster.ErrExists), http.StatusConflict, client.CodeExists},
 	{matches(store.ErrNotFound), http.StatusNotFound, client.CodeNotFound},
 	{matches(store.ErrConflict), http.StatusConflict, client.CodeConflict},
 	{matches(context.DeadlineExceeded), http.StatusGatewayTimeout, client.CodeTimeout},

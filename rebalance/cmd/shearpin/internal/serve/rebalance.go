@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -174,7 +175,16 @@ func (m *Manager) abortMove(ctx context.Context, r *http.Request, move client.Mo
 	return move, run.AbortMove(ctx, move.Bucket, move.VB)
 }
 
-func (m *Manager) setThrottle(ctx context.Context, _ *http.Request, throttle rebalance.Throttle) (rebalance.Throttle, error) {
+func (m *Manager) setThrottle(ctx context.Context, r *http.Request, throttle rebalance.Throttle) (rebalance.Throttle, error) {
+	return m.editThrottle(ctx, r, client.ThrottleEdit{MovesPerNode: &throttle.MovesPerNode, BytesPerSecond: &throttle.BytesPerSecond})
+}
+
+func (m *Manager) editThrottle(ctx context.Context, _ *http.Request, edit client.ThrottleEdit) (rebalance.Throttle, error) {
+	m.throttling.Lock() // bounded by the timeouts of the requests ahead
+	defer m.throttling.Unlock()
+	throttle := m.cluster.Throttle()
+	throttle.MovesPerNode = *cmp.Or(edit.MovesPerNode, &throttle.MovesPerNode)
+	throttle.BytesPerSecond = *cmp.Or(edit.BytesPerSecond, &throttle.BytesPerSecond)
 	if throttle.MovesPerNode < 0 || throttle.BytesPerSecond < 0 {
 		return rebalance.Throttle{}, &web.FieldError{Field: "throttle", Value: throttle, Why: "must not be negative"}
 	}

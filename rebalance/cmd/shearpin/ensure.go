@@ -1,0 +1,48 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+)
+
+// The flags that make commands safe to repeat. Both take effect after the manager has refused the
+// request, so that they also hold if another command does the same at the same time.
+type (
+	creation struct {
+		IfNotExists bool `help:"Succeed if it already exists with the settings that you give. If it has others, fail and name them."`
+	}
+	deletion struct {
+		IfExists bool `help:"Succeed if it doesn't exist."`
+	}
+)
+
+// mayExist reports whether the command should look for an existing object after err. For nodes,
+// scopes and collections, managers before 1.2 answer bad_request.
+func (c creation) mayExist(err error) bool {
+	return c.IfNotExists && (hasCode(err, client.CodeExists) || hasCode(err, client.CodeBadRequest))
+}
+
+// isGone reports whether err only says that there is nothing to delete, and that is fine.
+func (d deletion) isGone(err error) bool {
+	return d.IfExists && (hasCode(err, client.CodeNotFound) || hasCode(err, client.CodeUnknownNode))
+}
+
+// differences are the settings in which an existing object differs from the command line.
+type differences []string
+
+func (d *differences) compare(setting, has, given string) {
+	if has != given {
+		*d = append(*d, fmt.Sprintf("%s %s instead of %s", setting, cmp.Or(has, "none"), cmp.Or(given, "none")))
+	}
+}
+
+// refusal returns nil if there are no differences. object is a kind and a name.
+func (d differences) refusal(object string) error {
+	if len(d) == 0 {
+		return nil
+	}
+	return &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("%s exists, but has %s", object, strings.Join(d, "; "))}
+}
