@@ -61,6 +61,7 @@ const (
 	// WarningFile means that an engine can't load a bucket, and has a copy of it that was found
 	// faulty before. Since 1.1.
 	WarningFile WarningKind = "file"
-	// WarningConfiguration means that the node's agent or engine has refused its configuration.
+	// WarningConfiguration means that the node's agent or engine has refused its configuration, or
+	// that the engine may open too few files for it.
 	WarningConfiguration WarningKind = "configuration"
 )

@@ -28,7 +28,8 @@ type User struct {
 type Users struct {
 	Users []User `json:"users"`
 	// Behind maps each active node that has not confirmed the latest change to the reason. These
-	// nodes may still accept old passwords and roles. A change only counts once its call has returned.
+	// nodes may still accept old passwords and roles. A change only counts once its call has
+	// returned.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

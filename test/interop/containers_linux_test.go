@@ -76,8 +76,8 @@ func (c *container) start() {
 // exec runs the command in the container, as a hook does.
 func (c *container) exec(args ...string) {
 	user := strconv.Itoa(containerUser)
-	enter := []string{"--target", strconv.Itoa(c.cmd.Process.Pid), "--mount", "--pid", "--root", "--wd", "-S", user, "-G", user, "/shearpin"}
-	output, err := exec.CommandContext(c.h.t.Context(), "nsenter", append(enter, args...)...).CombinedOutput()
+	enter := []string{"--target", strconv.Itoa(c.cmd.Process.Pid), "--mount", "--pid", "--root", "--wd", "-S", user, "-G", user}
+	output, err := exec.CommandContext(c.h.t.Context(), "nsenter", slices.Concat(enter, []string{"/shearpin"}, args)...).CombinedOutput()
 	require.NoError(c.h.t, err, "%s", output)
 }
 

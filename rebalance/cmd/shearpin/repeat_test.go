@@ -153,7 +153,7 @@ func TestEveryCommandHasARowInTheTableOfRepetitions(t *testing.T) {
 	assert.ElementsMatch(t, commands, listed)
 	for command, rows := range repetitions {
 		assert.True(t, slices.ContainsFunc(rows, func(r repetition) bool { return r.twice != "" }), "%s is never repeated", command)
-		assert.True(t, slices.ContainsFunc(rows, func(r repetition) bool { return r.pair[1] != "" }), "%s never runs beside another", command)
+		assert.True(t, slices.ContainsFunc(rows, func(r repetition) bool { return r.pair[1] != "" }), "%s has no pair", command)
 	}
 }
 
@@ -211,7 +211,8 @@ func TestIfNotExistsNamesDifferencesAndKeepsPasswords(t *testing.T) {
 	assert.Zero(t, deliveries.Load())
 
 	p.must("buckets edit orders --quota 300MiB --max-ttl 1d --yes")
-	assert.Contains(t, p.must("buckets create orders --max-ttl 24h --kind couchbase --backend couchstore --if-not-exists"), "already exists")
+	same := p.must("buckets create orders --max-ttl 24h --kind couchbase --backend couchstore --if-not-exists")
+	assert.Contains(t, same, "already exists")
 	for line, difference := range map[string]string{
 		"users add app --role data_writer:orders":         "the roles [data_reader:orders] instead of [data_writer:orders]",
 		"users add other --role data_reader[orders:shop]": `"code":"bad_request"`,

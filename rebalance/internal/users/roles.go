@@ -38,7 +38,8 @@ var roles = map[string]grant{
 }
 
 // Canonical returns roles as they are stored: sorted, without duplicates, and spelled NAME:BUCKET.
-// Couchbase's spelling is NAME[BUCKET], where :* may follow for all scopes, and for all collections.
+// Couchbase's spelling is NAME[BUCKET], where :* may follow for all scopes, and for all
+// collections.
 func Canonical(given []cluster.Role) (all []cluster.Role) {
 	for _, role := range given {
 		if found := couchbaseRole.FindStringSubmatch(string(role)); found != nil {

@@ -43,8 +43,8 @@ type Service struct {
 
 	mu    sync.Mutex
 	nodes map[string]delivery
-	// awaited is the latest revision whose first delivery is over. Nodes aren't behind for lacking a
-	// later one, because its caller is still waiting.
+	// awaited is the latest revision whose first delivery is over. Nodes aren't behind for lacking
+	// a later one, because its caller is still waiting.
 	awaited uint64
 }
 
@@ -143,8 +143,9 @@ func (s *Service) Remove(ctx context.Context, name string) error {
 	return s.change(ctx, func(l List) (List, error) { return l.remove(name) })
 }
 
-// change stores a change, and tries once to deliver it. It also delivers if it finds that the change
-// has been made, perhaps by a call that is still running, because the caller may rely on that.
+// change stores a change, and tries once to deliver it. It also delivers if it finds that the
+// change has been made, perhaps by a call that is still running, because the caller may rely on
+// that.
 func (s *Service) change(ctx context.Context, edit func(List) (List, error)) error {
 	err := s.save(ctx, edit)
 	isMade := err == nil || errors.Is(err, cluster.ErrUserExists) || errors.Is(err, cluster.ErrUnknownUser)

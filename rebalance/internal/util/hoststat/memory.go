@@ -53,7 +53,8 @@ func memory(root fs.FS, cgroups string) (space Space) {
 	return space
 }
 
-// containerMemory returns the limit of the caller's container, which sees its cgroup as the topmost.
+// containerMemory returns the limit of the caller's container, which sees its cgroup as the
+// topmost.
 func containerMemory(root fs.FS) (space Space) {
 	for _, h := range hierarchies {
 		space = space.narrow(h.measure(root, "/"))

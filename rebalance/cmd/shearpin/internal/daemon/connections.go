@@ -34,9 +34,9 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	}
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
-		// The daemon discards any limit that doesn't fit beside its reserve, unless the sum of the two
-		// wraps around. Clients get the difference between the two limits, and the system port stays
-		// unlimited.
+		// The daemon discards any limit that doesn't fit beside its reserve, unless the sum of the
+		// two wraps around. Clients get the difference between the two limits, and the system port
+		// stays unlimited.
 		all = math.MaxUint64 - reservedForFiles + 1
 		system = all - min(wanted, openFiles/4)
 	}
