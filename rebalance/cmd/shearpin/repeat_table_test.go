@@ -116,8 +116,8 @@ var repetitions = map[string][]repetition{
 		{twice: "--remove n2", again: `"code":"unknown_node"`},
 		{twice: "--add n3=$n3"},
 	},
-	"pause":     {{given: slowRebalance, twice: " ", pair: [2]string{" ", " "}}},
-	"resume":    {{given: slowRebalance + " && pause", twice: " ", pair: [2]string{" ", " "}}},
+	"pause":  {{given: slowRebalance, twice: " ", pair: [2]string{" ", " "}}},
+	"resume": {{given: slowRebalance + " && pause", twice: " ", pair: [2]string{" ", " "}}},
 	"stop": {
 		{given: slowRebalance, twice: " ", again: `"code":"no_rebalance"`},
 		{given: slowRebalance, pair: [2]string{" ", " "}, loser: `"code":"no_rebalance"`},
