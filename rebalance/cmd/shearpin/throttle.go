@@ -28,8 +28,11 @@ func (c *throttleCommand) validate() error {
 func (c *throttleCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Throttle, error) {
 		edit := client.ThrottleEdit{MovesPerNode: c.MovesPerNode, BytesPerSecond: (*int64)(c.BytesPerSecond)}
-		if edit == (client.ThrottleEdit{}) {
+		switch {
+		case edit == client.ThrottleEdit{}:
 			return api.Throttle(ctx)
+		case edit.MovesPerNode != nil && edit.BytesPerSecond != nil:
+			return api.SetThrottle(ctx, rebalance.Throttle{MovesPerNode: *edit.MovesPerNode, BytesPerSecond: *edit.BytesPerSecond})
 		}
 		now, err := api.EditThrottle(ctx, edit)
 		if !hasCode(err, client.CodeNotFound) { // a manager before 1.2 can only replace both limits
