@@ -37,7 +37,9 @@ func scopesOf(m collections.Manifest) (all []Scope) {
 }
 
 // CreateCollection creates a collection in an existing scope, or a scope if the name has no dot. A
-// name that is invalid or taken fails with [ErrInvalidSetting]. Since 1.1.
+// name that is invalid or taken fails with [ErrInvalidSetting], and a taken one also with
+// [ErrExists]. Here and in the calls below, the error wraps store.ErrNotFound if a bucket, scope or
+// collection is missing. Since 1.1.
 func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.Create(collection.Name, collection.MaxTTL) })
 }
@@ -75,8 +77,18 @@ func (c *Cluster) changeCollections(ctx context.Context, bucket string, edit col
 		return CollectionChange{Pending: true}, nil
 	}
 	refused, isRefused := errors.AsType[*collections.RefusedError](err)
-	if isRefused && (refused.Kind == collections.Invalid || refused.Kind == collections.Exists) {
+	switch {
+	case isRefused && refused.Kind == collections.Exists:
+		err = existsError(refused.Error())
+	case isRefused && refused.Kind == collections.Invalid:
 		err = fmt.Errorf("%w: %s", ErrInvalidSetting, strings.TrimPrefix(refused.Error(), ErrInvalidSetting.Error()+": "))
 	}
 	return CollectionChange{}, err
 }
+
+// existsError says that the name of a scope or a collection is taken.
+type existsError string
+
+func (e existsError) Error() string { return string(e) }
+
+func (e existsError) Is(target error) bool { return target == ErrExists || target == ErrInvalidSetting }

@@ -65,9 +65,14 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 		advertised = net.JoinHostPort(cmp.Or(host, loopbackHost), port)
 	}
 	p.publisher.Management, p.publisher.External = advertised, m.External
-	host, _, _ := net.SplitHostPort(advertised)
+	var hosts []string
+	for _, addr := range []string{advertised, m.External} {
+		if host, _, err := net.SplitHostPort(addr); err == nil {
+			hosts = append(hosts, host)
+		}
+	}
 	p.nodes.Log.With("part", "management").Info("management_port", "addr", listener.Addr(), "told", advertised)
-	return mgmt.Start(listener, encrypt, host, p, p.nodes.Log.With("part", "management")), nil
+	return mgmt.Start(listener, encrypt, hosts, p, p.nodes.Log.With("part", "management")), nil
 }
 
 const loopbackHost = "127.0.0.1"

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,7 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/couchbase/gocb/v2"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -135,12 +135,15 @@ func TestAnEngineAndItsAgentWorkInTwoContainers(t *testing.T) {
 	needs.Program(t, "nsenter")
 	needs.That(t, exec.CommandContext(t.Context(), "unshare", "--pid", "--fork", "--mount-proc", "true").Run() == nil,
 		"the privilege to create namespaces")
-	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 12")
+	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 12",
+		"\nmanagement:\n", "\nmanagement:\n  external: db.test:18091\n")
 	daemon, agent := h.inContainers(t)
 	agent.start() // before the engine has ever run
 	h.eventually("the agent runs", func() error { return h.logged(agent.name, `"addr"`) })
 	daemon.start()
 	h.start()
+	assert.Equal(t, http.StatusOK, h.managementStatus("db.test:18091"))
+	assert.Equal(t, http.StatusForbidden, h.managementStatus("other.test:18091"))
 
 	h.eventually("the status has the engine's memory, not the agent's", func() error {
 		if machine := h.fullStatus().Nodes[2].Machine; machine == nil || machine.MemoryBytes != daemon.memory {
@@ -188,7 +191,7 @@ func TestAnEngineAndItsAgentWorkInTwoContainers(t *testing.T) {
 	h.must("verify", "orders")
 	for _, key := range spreadKeys() {
 		var value int
-		document, err := documents.Get(key, &gocb.GetOptions{})
+		document, err := documents.Get(key, nil)
 		require.NoError(t, err)
 		require.NoError(t, document.Content(&value))
 		assert.Equal(t, 2, value)
@@ -203,6 +206,20 @@ func (c *container) runsDaemon() bool {
 		line, _ := os.ReadFile(path) // the process may have ended
 		return strings.Contains(string(line), "memcached.json")
 	})
+}
+
+// managementStatus returns how the management port answers a client that knows it as host.
+func (h *hosts) managementStatus(host string) int {
+	url := "https://" + hostAddress(0) + ":" + h.management + "/whoami"
+	request, err := http.NewRequestWithContext(h.t.Context(), http.MethodGet, url, http.NoBody)
+	require.NoError(h.t, err)
+	login := h.clusterLogin()
+	request.Host = host
+	request.SetBasicAuth(login.User, login.Password)
+	answer, err := (&http.Transport{TLSClientConfig: h.endpoint(0, login).TLS, DisableKeepAlives: true}).RoundTrip(request)
+	require.NoError(h.t, err)
+	require.NoError(h.t, answer.Body.Close())
+	return answer.StatusCode
 }
 
 func (h *hosts) logged(name, text string) error {

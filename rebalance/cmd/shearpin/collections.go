@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -36,15 +38,20 @@ func (c *collectionsListCommand) run(s streams) int {
 type collectionArgs struct {
 	Bucket string `arg:"" help:"The bucket."`
 	Name   string `arg:"" help:"A scope such as shop, or a collection such as shop.carts or _default.carts."`
+	// unchanged says why there was nothing to do.
+	unchanged string
+}
+
+func (a *collectionArgs) describe() string {
+	if strings.Contains(a.Name, ".") {
+		return "the collection " + a.Name + " in " + a.Bucket
+	}
+	return "the scope " + a.Name + " in " + a.Bucket
 }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, cluster.CollectionChange) {
 	return func(screen *console.Console, change cluster.CollectionChange) {
-		kind := " the scope "
-		if strings.Contains(a.Name, ".") {
-			kind = " the collection "
-		}
-		screen.Step(done + kind + a.Name + " in " + a.Bucket)
+		screen.Step(cmp.Or(a.unchanged, done+" "+a.describe()))
 		if change.Pending {
 			screen.Step("still pending on some nodes, until they answer")
 		}
@@ -72,17 +79,45 @@ func (c *collectionTTL) UnmarshalText(text []byte) (err error) {
 	return nil
 }
 
+func (c collectionTTL) String() string {
+	return cmp.Or(map[int64]string{0: "bucket", -1: "none"}[c.seconds], strconv.FormatInt(c.seconds, 10)+"s")
+}
+
 type collectionsCreateCommand struct {
 	managerFlags
 	collectionArgs
+	creation
 
 	MaxTTL collectionTTL `name:"max-ttl" placeholder:"TIME" help:"Maximum lifetime of a document, such as 7200 or 30d; bucket for the bucket's limit (default), or none."`
 }
 
 func (c *collectionsCreateCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (cluster.CollectionChange, error) {
-		return api.CreateCollection(ctx, c.Bucket, cluster.Collection{Name: c.Name, MaxTTL: c.MaxTTL.seconds})
+		change, err := api.CreateCollection(ctx, c.Bucket, cluster.Collection{Name: c.Name, MaxTTL: c.MaxTTL.seconds})
+		if c.mayExist(err) {
+			c.unchanged = c.describe() + " already exists"
+			err = c.compare(ctx, api, err)
+		}
+		return change, err
 	}, c.announce("created"))
+}
+
+// compare returns nil if the scope or collection exists as the command line describes it.
+func (c *collectionsCreateCommand) compare(ctx context.Context, api *client.Client, refusal error) error {
+	scopes, err := api.Collections(ctx, c.Bucket)
+	for _, scope := range scopes {
+		if scope.Name == c.Name && c.MaxTTL.seconds == 0 {
+			return nil
+		}
+		if i := slices.IndexFunc(scope.Collections, func(other cluster.Collection) bool { return other.Name == c.Name }); i >= 0 {
+			var found differences
+			if slices.Contains(c.typed, "--max-ttl") {
+				found.compare("max_ttl", collectionTTL{scope.Collections[i].MaxTTL}.String(), c.MaxTTL.String())
+			}
+			return found.refusal(c.describe())
+		}
+	}
+	return cmp.Or(err, refusal)
 }
 
 type collectionsEditCommand struct {
@@ -102,6 +137,7 @@ type collectionsDeleteCommand struct {
 	managerFlags
 	collectionArgs
 	confirmation
+	deletion
 }
 
 func (c *collectionsDeleteCommand) run(s streams) int {
@@ -110,6 +146,9 @@ func (c *collectionsDeleteCommand) run(s streams) int {
 			change, err = api.DeleteCollection(ctx, c.Bucket, client.CollectionDeletion{Name: c.Name, Confirm: confirmed})
 			return err
 		})
+		if c.isGone(err) {
+			c.unchanged, err = c.describe()+" does not exist", nil
+		}
 		return change, err
 	}, c.announce("deleted"))
 }

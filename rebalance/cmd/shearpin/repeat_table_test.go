@@ -55,7 +55,15 @@ var repetitions = map[string][]repetition{
 	"buckets acknowledge-loss": {{twice: "orders", pair: [2]string{"orders", "orders"}}},
 
 	"collections create": {{
-		twice: "orders a", pair: [2]string{"orders b", "orders c"}, again: "already exists",
+		twice: "orders a", again: `"code":"exists"`, pair: [2]string{"orders b", "orders c"},
+		then: "collections list orders", shows: `(?s)\ba \(.*\bb \(.*\bc \(`,
+	}, {
+		twice: "orders _default.a", again: `"code":"exists"`,
+		pair:  [2]string{"orders _default.b --max-ttl 1h --if-not-exists", "orders _default.b --max-ttl 2h --if-not-exists"},
+		loser: "but has max_ttl",
+	}, {
+		twice: "orders _default.a --max-ttl 1h --if-not-exists", pair: [2]string{"orders b --if-not-exists", "orders b --if-not-exists"},
+		then: "collections create orders _default.a --if-not-exists", shows: "already exists",
 	}},
 	"collections edit": {{
 		given: twoScopes + " && collections create orders a.x && collections create orders b.x",
@@ -64,7 +72,11 @@ var repetitions = map[string][]repetition{
 	}},
 	"collections delete": {{
 		given: twoScopes + " && collections create orders c",
-		twice: "orders c --yes", again: "not found", pair: [2]string{"orders a --yes", "orders b --yes"},
+		twice: "orders c --yes", again: `"code":"not_found"`, pair: [2]string{"orders a --yes", "orders b --yes"},
+		then: "collections list orders", lacks: "empty scope",
+	}, {
+		given: twoScopes, twice: "orders a --yes --if-exists", pair: [2]string{"orders b --yes --if-exists", "orders b --yes --if-exists"},
+		then: "collections list orders", lacks: "empty scope",
 	}},
 
 	"users add": {{

@@ -92,7 +92,7 @@ func serve(
 	t.Helper()
 	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	server := mgmt.Start(listener, nil, "127.0.0.1", source, slog.New(slog.DiscardHandler))
+	server := mgmt.Start(listener, nil, []string{"127.0.0.1"}, source, slog.New(slog.DiscardHandler))
 	transport := &http.Transport{}
 	t.Cleanup(func() {
 		transport.CloseIdleConnections()

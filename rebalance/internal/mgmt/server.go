@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -43,7 +44,7 @@ type Server struct {
 	source    Source
 	manifests Collections // nil if clients can't change collections here
 	log       *slog.Logger
-	host      string
+	hosts     []string
 	logins    logins
 	http      http.Server
 	life      context.Context // the parent of all requests and feeds
@@ -63,11 +64,11 @@ type Server struct {
 // AnyHost can be passed instead of this machine's name, to accept requests addressed to any name.
 const AnyHost = "*"
 
-// Start serves clients on a listener until Close, with TLS unless encrypt is nil. host is this
-// machine's name for clients.
-func Start(listener net.Listener, encrypt *tls.Config, host string, source Source, log *slog.Logger) *Server {
+// Start serves clients on a listener until Close, with TLS unless encrypt is nil. hosts are this
+// machine's names for clients.
+func Start(listener net.Listener, encrypt *tls.Config, hosts []string, source Source, log *slog.Logger) *Server {
 	s := &Server{
-		source: source, log: log, host: host, feeds: map[string]*feed{},
+		source: source, log: log, hosts: hosts, feeds: map[string]*feed{},
 		requests: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxStreams),
 		changes: make(chan struct{}, maxChanges), permissions: make(chan struct{}, maxChecks),
 	}
@@ -169,7 +170,8 @@ func (s *Server) isLocalHost(host string) bool {
 		host = name
 	}
 	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
-	return err == nil || host == "localhost" || s.host == AnyHost || strings.EqualFold(host, s.host)
+	return err == nil || host == "localhost" ||
+		slices.ContainsFunc(s.hosts, func(own string) bool { return own == AnyHost || strings.EqualFold(host, own) })
 }
 
 func setJSON(w http.ResponseWriter) {

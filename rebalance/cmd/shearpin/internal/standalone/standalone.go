@@ -64,7 +64,8 @@ func Start(o Options) (*Server, error) {
 	if !loopback.Is(o.Listen) {
 		host = mgmt.AnyHost // other machines may know this one by any name
 	}
-	return &Server{options: o, addr: listener.Addr().(*net.TCPAddr), http: mgmt.Start(listener, o.TLS, host, source{o}, o.Log)}, nil
+	server := mgmt.Start(listener, o.TLS, []string{host}, source{o}, o.Log)
+	return &Server{options: o, addr: listener.Addr().(*net.TCPAddr), http: server}, nil
 }
 
 // Addr is the address for HTTP.
