@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
 	"github.com/shearpin/shearpin/rebalance/internal/util/httpguard"
+	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -79,7 +80,7 @@ func Start(listener net.Listener, encrypt *tls.Config, hosts []string, source So
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: answerLimit + writeLimit, IdleTimeout: time.Minute,
 		MaxHeaderBytes: 16 << 10, BaseContext: func(net.Listener) context.Context { return s.life },
 	}
-	connlimit.Set(&s.http, maxConns)
+	connlimit.Set(&s.http, openfiles.Share(maxConns))
 	s.work.Start(func() error {
 		if encrypt != nil {
 			return s.http.ServeTLS(listener, "", "")

@@ -7,17 +7,11 @@ import (
 	"net/http"
 	"sync"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 // Set limits the connections of a server that has not been started. It uses the server's ConnState,
-// and logs to its ErrorLog at most once a minute. A server gets at most a quarter of the process's
-// descriptors, so that its clients can't keep the process from its nodes and its store.
+// and logs to its ErrorLog at most once a minute.
 func Set(server *http.Server, most int) {
-	if files := openfiles.Limit(); files > 0 {
-		most = int(min(uint64(most), files/4))
-	}
 	l := &limit{server: server, maxConns: most, conns: map[net.Conn]connState{}}
 	server.ConnState = l.handleStateChange
 }
