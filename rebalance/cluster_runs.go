@@ -110,9 +110,11 @@ func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 const maxMaintenance = 7 * 24 * time.Hour
 
 // StartMaintenance opens a maintenance window, which suspends all automatic work for the given
-// time: automatic runs of the janitor, retries of failed rebalances, compactions, and recreating
-// buckets on nodes that have lost them. Work that has begun is finished, and replication continues.
-// Afterwards, the suspended work resumes. A second call changes when the window ends.
+// time: automatic failovers with their rebuilds and returns, handovers, automatic runs of the
+// janitor, retries of failed rebalances, compactions, background comparisons, and recreating
+// buckets on nodes that have lost them. So a node that dies or stops meanwhile takes its actives
+// offline. Work that has begun is finished, and replication continues. Afterwards, the suspended
+// work resumes. A second call changes when the window ends.
 //
 // Operations that you request explicitly work as usual. A rebalance or failover still makes the
 // repairs that it needs before it starts and after it ends.
