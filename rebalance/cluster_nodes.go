@@ -228,3 +228,13 @@ func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.Rolling
 		})
 	})
 }
+
+// SetReplacement stores [Status].Replacement. The zero value clears it.
+func (c *Cluster) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
+	return c.change(ctx, func(ctx context.Context) error {
+		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+			doc.Replacement = replacement
+			return nil
+		})
+	})
+}

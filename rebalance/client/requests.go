@@ -96,6 +96,12 @@ func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error
 	return c.Do(ctx, http.MethodPut, Prefix+"/restoring", mark, nil)
 }
 
+// SetReplacement records an unfinished replacement of machines, during which no machine gets
+// permission to stop. An empty value clears the record. Since 1.2.
+func (c *Client) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
+	return c.Do(ctx, http.MethodPut, Prefix+"/replacement", replacement, nil)
+}
+
 // SetRollingRestart records an unfinished rolling restart, which the status then shows. An empty
 // value clears the record.
 func (c *Client) SetRollingRestart(ctx context.Context, restart cluster.RollingRestart) error {

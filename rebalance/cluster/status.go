@@ -38,6 +38,8 @@ type Status struct {
 	Restoring Restoring `json:"restoring,omitzero"`
 	// RollingRestart is set while a rolling restart is running or interrupted.
 	RollingRestart RollingRestart `json:"rolling_restart,omitzero"`
+	// Replacement is set while a replacement of machines is running or interrupted. Since 1.2.
+	Replacement Replacement `json:"replacement,omitzero"`
 
 	State State `json:"state"`
 	// Cluster identifies this cluster to other managers.

@@ -264,7 +264,7 @@ func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
 	}
 	a := c.startGocb()
 
-	// The quorum can then only spare this host, so it goes first.
+	// Only this host's own problem is no obstacle, so it goes first.
 	dead.run("systemctl stop shearpin-etcd")
 	requireRefusal("etcd could lose its quorum")
 	for _, h := range others {
@@ -276,7 +276,7 @@ func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
 	requireRefusal("not all other nodes are up: n1")
 
 	dead.reinstall()
-	c.run("shearpin machines replace n1 n1=10.0.0.2 --yes")
+	assert.NotContains(t, c.run("shearpin machines replace n1 n1=10.0.0.2 --yes"), "could not record")
 	for _, h := range others {
 		h.run("test -e /run/rebooting")
 	}
@@ -289,6 +289,37 @@ func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
 	t.Log(c.run("shearpin reports"))
 	c.requireNoLoss()
 	a.judge(t, c.documents, 2)
+}
+
+// The reboot also takes the small disk away, so the node returns with older files.
+func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
+	page, err := os.ReadFile("../../docs/runbooks.md")
+	require.NoError(t, err)
+	c := newIdle(t, 1)
+	full := c.hosts[1]
+	full.shrinkDisk()
+	full.run("! cat /dev/zero > " + filler)
+	c.write(c.documents)
+	c.awaitStatus("Make room on " + full.node())
+
+	output, err := full.try(patchingLine)
+	require.Error(t, err, output)
+	var commands []string
+	for line := range strings.Lines(output) {
+		if _, command, found := strings.Cut(strings.TrimSpace(line), ":  "); found {
+			commands = append(commands, command)
+			require.Contains(t, string(page), strings.ReplaceAll(command, full.node(), "NODE"))
+		}
+	}
+	require.Len(t, commands, 3, output)
+	c.run(commands[0])
+	began := time.Now()
+	full.patch(commands[1])
+	full.awaitLogin()
+	t.Logf("the reboot took %v", time.Since(began).Round(time.Second))
+	c.run(commands[2])
+	c.run("shearpin wait --settled")
+	c.requireWrites()
 }
 
 // requireNoLoss requires that the cluster heals by itself, and suspects no loss.

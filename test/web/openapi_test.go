@@ -159,6 +159,7 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	ok(api.DeleteCollection(ctx, "carts", client.CollectionDeletion{Name: "_default.open", Confirm: true}))
 	ok(api.AcknowledgeLosses(ctx, "carts"))
 	ok(nil, api.RecordBackup(ctx, "carts", cluster.BackupAttempt{Error: "the disk is full"}))
+	ok(nil, api.SetReplacement(ctx, cluster.Replacement{Unfinished: true}))
 	ok(nil, api.SetRollingRestart(ctx, cluster.RollingRestart{Unfinished: true}))
 	ok(nil, api.SetRestoring(ctx, cluster.Restoring{From: "another"}))
 	poll()

@@ -214,7 +214,10 @@ var stories = map[string]func(t *testing.T){
 			c.require(fmt.Sprintf("shearpin set orders unsaved%d value", i))
 		}
 		c.awaitOutput("shearpin status", "Make room")
-		c.follow(withDiskAdvice(syscall.ENOSPC, "n1").Error(), advice.FullDiskHandover("n1"))
+		text := withDiskAdvice(syscall.ENOSPC, "n1").Error()
+		c.follow(text, advice.FullDiskHandover("n1"))
+		c.reads(text, advice.FullDiskReboot()) // test/hosts follows these two
+		c.reads(text, advice.FullDiskReturn("n1"))
 		c.requireDocuments()
 	},
 	"a node is failed over for its disk": func(t *testing.T) {
@@ -424,6 +427,12 @@ var stories = map[string]func(t *testing.T){
 			"shows the command that continues it:  shearpin machines restart\n")
 		c.require("shearpin machines record-restart")
 		assert.NotContains(t, c.awaitOutput("shearpin status", "orders"), "A rolling restart")
+	},
+	"a replacement was abandoned": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		c.require("shearpin machines record-replacement")
+		c.follow(c.awaitOutput("shearpin status", "being replaced"), advice.UnfinishedReplacement())
+		assert.NotContains(t, c.awaitOutput("shearpin status", "orders"), "being replaced")
 	},
 	"a new cluster has one replica": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)

@@ -12,21 +12,22 @@ import (
 // machinesCommand works on the machines of a cluster that init has created. Each subcommand builds
 // a [deploy.Plan], shows it, asks for confirmation, and runs it.
 type machinesCommand struct {
-	Add           machinesAddCommand     `cmd:"" help:"Add machines, and move vbuckets to them."`
-	Replace       machinesReplaceCommand `cmd:"" help:"Replace a machine, dead or alive."`
-	Retire        machinesRetireCommand  `cmd:"" help:"Take machines out of the cluster, dead or alive."`
-	Restart       machinesRestartCommand `cmd:"" help:"Restart the engines one at a time, optionally with a command of your own or a reboot."`
-	Upgrade       machinesUpgradeCommand `cmd:"" help:"Upgrade Shearpin on one machine at a time."`
-	HandOver      handOverCommand        `cmd:"" hidden:"" help:"Fail a node over gracefully once the cluster can spare it, unless that has been done."`
-	RecordRestart recordRestartCommand   `cmd:"" hidden:"" help:"Tell the managers whether a rolling restart is unfinished, for the status."`
-	Recover       machinesRecoverCommand `cmd:"" help:"Recover from the survivors when two of the three managers' machines are lost for good. This may lose data."`
-	Renew         machinesRenewCommand   `cmd:"" help:"Renew the certificates of all machines."`
-	ReplaceCA     machinesCACommand      `cmd:"" name:"replace-ca" help:"Replace the CAs and all keys, in three steps. See the runbook."`
-	ReplaceLogins machinesSecretsCommand `cmd:"" name:"replace-secrets" help:"Replace the engines' password and the tokens."`
-	Update        machinesUpdateCommand  `cmd:"" help:"Bring the folder up to date with the changes that were made from other copies of it."`
-	Cancel        machinesCancelCommand  `cmd:"" help:"Put the folder back as it was before --script, if the script has not changed a machine."`
-	Seal          machinesSealCommand    `cmd:"" hidden:"" help:"Print the encrypted copy of the folder that the machines keep."`
-	Step          machinesStepCommand    `cmd:"" hidden:"" help:"Make a decision for a running plan."`
+	Add               machinesAddCommand       `cmd:"" help:"Add machines, and move vbuckets to them."`
+	Replace           machinesReplaceCommand   `cmd:"" help:"Replace a machine, dead or alive."`
+	Retire            machinesRetireCommand    `cmd:"" help:"Take machines out of the cluster, dead or alive."`
+	Restart           machinesRestartCommand   `cmd:"" help:"Restart the engines one at a time, optionally with a command of your own or a reboot."`
+	Upgrade           machinesUpgradeCommand   `cmd:"" help:"Upgrade Shearpin on one machine at a time."`
+	HandOver          handOverCommand          `cmd:"" hidden:"" help:"Fail a node over gracefully once the cluster can spare it, unless that has been done."`
+	RecordRestart     recordRestartCommand     `cmd:"" hidden:"" help:"Tell the managers whether a rolling restart is unfinished, for the status."`
+	RecordReplacement recordReplacementCommand `cmd:"" hidden:"" help:"Tell the managers that machines are being replaced, so that no other gets permission to reboot."`
+	Recover           machinesRecoverCommand   `cmd:"" help:"Recover from the survivors when two of the three managers' machines are lost for good. This may lose data."`
+	Renew             machinesRenewCommand     `cmd:"" help:"Renew the certificates of all machines."`
+	ReplaceCA         machinesCACommand        `cmd:"" name:"replace-ca" help:"Replace the CAs and all keys, in three steps. See the runbook."`
+	ReplaceLogins     machinesSecretsCommand   `cmd:"" name:"replace-secrets" help:"Replace the engines' password and the tokens."`
+	Update            machinesUpdateCommand    `cmd:"" help:"Bring the folder up to date with the changes that were made from other copies of it."`
+	Cancel            machinesCancelCommand    `cmd:"" help:"Put the folder back as it was before --script, if the script has not changed a machine."`
+	Seal              machinesSealCommand      `cmd:"" hidden:"" help:"Print the encrypted copy of the folder that the machines keep."`
+	Step              machinesStepCommand      `cmd:"" hidden:"" help:"Make a decision for a running plan."`
 }
 
 // planFlags say what to do with a plan.

@@ -239,6 +239,15 @@ func SecondReplica(bucket string) Advice {
 	return Advice{"Two are recommended; once the cluster runs, set them and rebalance", command("buckets edit", bucket, "--replicas", "2")}
 }
 
+// UnfinishedReplacement is for the record of a command that replaces or retires machines.
+func UnfinishedReplacement() Advice {
+	return Advice{
+		"Machines are being replaced, so none gets permission to reboot. If that command was interrupted, repeat it. " +
+			"If nothing is left to replace, clear its record",
+		command("machines record-replacement --finished"),
+	}
+}
+
 // UnfinishedRestart is for a rolling restart with the given flags. out is the node that it has
 // taken out, or "". Only the machines have the text of --run, which a plain restart fetches.
 func UnfinishedRestart(out string, flags ...string) Advice {
@@ -302,9 +311,26 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
-// FullDiskHandover is for a node whose disk has no room for the request for a handover.
+// FullDiskHandover is for a node whose disk has no room for the request for a handover. It is shown
+// on that node's machine, which may have no access to the managers.
 func FullDiskHandover(node string) Advice {
-	return Advice{"Once all other machines are up, take the node out by hand, and add it back later", command("failover --graceful", node)}
+	return Advice{
+		"Once all other machines are up, take the node out. Enter this where you manage the cluster, beside the folder that init wrote",
+		command("failover --graceful", node),
+	}
+}
+
+// FullDiskReboot follows [FullDiskHandover].
+func FullDiskReboot() Advice {
+	return Advice{
+		"If that succeeds, kill the engine on this machine and reboot. A clean stop would hang, because it can't write",
+		"systemctl kill --signal KILL shearpin-engine; reboot",
+	}
+}
+
+// FullDiskReturn follows [FullDiskReboot].
+func FullDiskReturn(node string) Advice {
+	return Advice{"When the disk has room again, go back to where you manage the cluster", command("add-back", node) + " && " + command("rebalance")}
 }
 
 // StoppedFailover is for nodes whose graceful failover had to make way for a handover.

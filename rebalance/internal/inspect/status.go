@@ -56,7 +56,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	status.Deleted = doc.RecentlyDeleted(time.Now())
 	status.Nodes = in.NodeStatuses()
 	status.UsersBehind = in.UsersBehind()
-	status.RollingRestart = doc.RollingRestart
+	status.RollingRestart, status.Replacement = doc.RollingRestart, doc.Replacement
 	status.Restoring = doc.UnfinishedRestore(time.Now())
 	for _, member := range status.Members {
 		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)

@@ -3,6 +3,7 @@
 package faults
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
@@ -58,6 +60,31 @@ func TestPermissionWaitsForTheEndOfAReplacement(t *testing.T) {
 		w.steps("wait 3s, stop-manager, start-manager, wait 20s, shearpin rebalance")
 		require.NotContains(t, w.runs(), handedOver)
 		w.permit("n2")
+	})
+}
+
+func TestPermissionWaitsWhileAReplacementIsOnRecord(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		require.NoError(t, w.manager.SetReplacement(t.Context(), cluster.Replacement{Unfinished: true}))
+		assert.Contains(t, w.steps("stop-manager, start-manager, ask n2 20s, shut-down n2"), "a replacement of machines is unfinished")
+		require.Empty(t, w.runs())
+		w.steps("ask n2 10m, wait 5s")
+		require.NoError(t, w.manager.SetReplacement(t.Context(), cluster.Replacement{}))
+		w.permit("n2")
+	})
+}
+
+func TestPermissionThatIsCalledOffDuringTheMovesFailsNothingOver(t *testing.T) {
+	withHandovers(t, manyBuckets, func(t *testing.T, w *world) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		ended := make(chan error)
+		go func() {
+			ended <- w.machines["n1"].agent.HandOverWith(ctx, rebalance.HandOverOptions{AskPermission: true})
+		}()
+		w.awaitMoves()
+		cancel()
+		require.ErrorIs(t, <-ended, context.Canceled)
+		assert.False(t, within(30*time.Second, func() bool { return len(w.failedOverNodes()) > 0 }))
 	})
 }
 

@@ -115,6 +115,7 @@ func (m *Manager) routes() []route {
 		change("POST", "/nodes/{name}/add-back", long, withBody(m.addBack)),
 		change("PATCH", "/nodes/{name}", long, withBody(m.editNode)),
 		change("PATCH", "/nodes", long, withBody(m.editNodes)),
+		change("PUT", "/replacement", quick, withBody(m.setReplacement)),
 		change("PUT", "/rolling-restart", quick, withBody(m.setRollingRestart)),
 		change("POST", "/failover", long, withBody(m.failover)),
 		ask("POST", "/failover/check", long, withBody(m.checkFailover)),

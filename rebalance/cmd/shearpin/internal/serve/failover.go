@@ -152,3 +152,7 @@ func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Con
 func (m *Manager) setRollingRestart(ctx context.Context, _ *http.Request, restart cluster.RollingRestart) (struct{}, error) {
 	return struct{}{}, m.cluster.SetRollingRestart(ctx, restart)
 }
+
+func (m *Manager) setReplacement(ctx context.Context, _ *http.Request, replacement cluster.Replacement) (struct{}, error) {
+	return struct{}{}, m.cluster.SetReplacement(ctx, replacement)
+}

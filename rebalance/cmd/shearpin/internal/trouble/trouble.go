@@ -163,6 +163,9 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 // must be fixed first.
 func Advice(s cluster.Status) []cluster.Remedy {
 	s.Advice = allowForRestart(s)
+	if s.Replacement.Unfinished {
+		s.Advice = append(slices.Clip(s.Advice), cluster.Remedy(advice.UnfinishedReplacement()))
+	}
 	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
 		return slices.Concat(fixEngineFirst(s.LastReport), chooseCopyFirst(s), s.Advice)
 	}

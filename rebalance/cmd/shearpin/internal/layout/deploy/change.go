@@ -17,6 +17,7 @@ func (pl Planner) ChangePlan() *Plan {
 	pl.begin(p)
 	pl.recoverFirst(p)
 	if len(pl.StayingManagers()) > 0 {
+		p.recordReplacement()
 		pl.moveTimers(p)
 	}
 	pl.removeReplaced(p)
@@ -25,6 +26,7 @@ func (pl Planner) ChangePlan() *Plan {
 	}
 	if len(pl.StayingManagers()) == 0 {
 		pl.moveOnlyManager(p)
+		p.recordReplacement()
 		pl.moveTimers(p)
 	}
 	pl.join(p, pl.Named(change.Joining))
@@ -61,8 +63,17 @@ func (pl Planner) ChangePlan() *Plan {
 	if pl.startsOver() {
 		p.Notes = append(p.Notes, "warning: the same command has already finished. This plan replaces the machines a second time.")
 	}
+	p.add("Let machines get permission to reboot again", onManager(
+		"! shearpin machines record-replacement --help 2>&1 | grep -q -e --finished || shearpin machines record-replacement --finished"))
 	pl.conclude(p, "echo", change.ID, ">", privatePath(pl.dir, layout.Finished)+";")
 	return p
+}
+
+// recordReplacement can't fail the plan, because a release before 1.2 keeps no record, and the
+// cluster may need the replacement before it can store anything.
+func (p *Plan) recordReplacement() {
+	p.add("Keep other machines from getting permission to reboot", onManager("shearpin machines record-replacement 2> /dev/null ||",
+		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
 }
 
 // startsOver reports whether a new change has the same command line as the last one, which is
