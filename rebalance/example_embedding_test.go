@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A cluster with agents and an application's user. A node dies, and the manager fails
+// A cluster with agents, an application's user and a collection. A node dies, and the manager fails
 // it over by itself.
 func Example_automaticFailover() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -49,6 +49,11 @@ func Example_automaticFailover() {
 	})
 	defer orders.Close()
 	_, err = orders.SetDurably(ctx, "order-17", kv.Item{Value: []byte("paid")})
+	check(err)
+
+	_, err = manager.CreateCollection(ctx, "orders", cluster.Collection{Name: "shop"})
+	check(err)
+	_, err = manager.CreateCollection(ctx, "orders", cluster.Collection{Name: "shop.carts", MaxTTL: 3600})
 	check(err)
 
 	events := manager.Events().Subscribe(1000)

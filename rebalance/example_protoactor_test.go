@@ -18,8 +18,8 @@ import (
 )
 
 // A small cluster manager in plain Proto.Actor. It moves vbuckets to a new node, whose first stream
-// ends while it is still being set up. The manager watches the processes of that replication, sees
-// the consumer connection crash and the rebalance abort, and starts again.
+// ends while it is still being set up. An actor watches the processes of that replication, sees the
+// consumer connection crash and the rebalance abort, and starts again.
 func Example_protoActor() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -36,23 +36,23 @@ func Example_protoActor() {
 		defer node.Close()
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: node.Addr()})
 	}
-	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes[:1], ActorSystem: system})
+	manager, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes[:1], ActorSystem: system})
 	check(err)
-	defer cluster.Close(context.Background())
-	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
-	check(cluster.AddNode(ctx, nodes[1]))
+	defer manager.Close(context.Background())
+	check(manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
+	check(manager.AddNode(ctx, nodes[1]))
 	earlyEnd.Arm()
 
-	manager := system.Root.Spawn(actor.PropsFromProducer(func() actor.Actor { return &clusterManager{cluster: cluster} }))
-	defer system.Root.Stop(manager)
-	// The events of the cluster and of its supervisors become the manager's messages.
+	controller := system.Root.Spawn(actor.PropsFromProducer(func() actor.Actor { return &controllerActor{manager: manager} }))
+	defer system.Root.Stop(controller)
+	// The events of the cluster and of its supervisors become the actor's messages.
 	defer system.EventStream.Unsubscribe(system.EventStream.Subscribe(func(event any) {
 		switch event.(type) {
 		case supervisor.Event, rebalance.RebalanceEnded:
-			system.Root.Send(manager, event)
+			system.Root.Send(controller, event)
 		}
 	}))
-	outcome, err := system.Root.RequestFuture(manager, balance{}, time.Minute).Result()
+	outcome, err := system.Root.RequestFuture(controller, balance{}, time.Minute).Result()
 	check(err)
 	fmt.Println("rebalance:", outcome)
 
@@ -66,11 +66,11 @@ func Example_protoActor() {
 	// rebalance: complete
 }
 
-// balance asks the manager to rebalance until that succeeds. The response is the outcome.
+// balance asks the actor to rebalance until that succeeds. The response is the outcome.
 type balance struct{}
 
-type clusterManager struct {
-	cluster *rebalance.Cluster
+type controllerActor struct {
+	manager *rebalance.Cluster
 	asker   *actor.PID
 	// connection and replicator are the first ones that have started.
 	connection, replicator *actor.PID
@@ -82,7 +82,7 @@ type clusterManager struct {
 	retried                      bool
 }
 
-func (m *clusterManager) Receive(c actor.Context) {
+func (m *controllerActor) Receive(c actor.Context) {
 	switch msg := c.Message().(type) {
 	case balance:
 		m.asker = c.Sender()
@@ -108,8 +108,8 @@ func (m *clusterManager) Receive(c actor.Context) {
 }
 
 // start doesn't wait for the rebalance: its end comes as an event.
-func (m *clusterManager) start(c actor.Context) {
-	if _, err := m.cluster.Rebalance(context.Background(), rebalance.Request{}); err != nil {
+func (m *controllerActor) start(c actor.Context) {
+	if _, err := m.manager.Rebalance(context.Background(), rebalance.Request{}); err != nil {
 		c.Send(m.asker, err)
 		return
 	}
@@ -118,7 +118,7 @@ func (m *clusterManager) start(c actor.Context) {
 
 // supervised watches the processes of the replication into the new node. It does no harm if they
 // are dead by now.
-func (m *clusterManager) supervised(c actor.Context, e supervisor.Event) {
+func (m *controllerActor) supervised(c actor.Context, e supervisor.Event) {
 	replication := dcp.Replication{Bucket: "orders", Producer: "old", Consumer: "new"}
 	isOurs := e.Supervisor == replication.Supervisor() || e.Supervisor == replication.ConnectionSupervisor()
 	if e.Kind != supervisor.ChildStarted || !isOurs {
@@ -136,7 +136,7 @@ func (m *clusterManager) supervised(c actor.Context, e supervisor.Event) {
 	}
 }
 
-func (m *clusterManager) explain() {
+func (m *controllerActor) explain() {
 	var early *dcp.UnexpectedStreamEnd
 	if errors.As(m.crash, &early) {
 		fmt.Println("consumer connection: crashed, because a stream ended before it was set up")

@@ -27,20 +27,20 @@ func grow(ctx context.Context, out io.Writer, nodes []rebalance.Node, added reba
 		return err
 	}
 	defer maps.Close()
-	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes, Credentials: admin, Store: maps})
+	manager, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes, Credentials: admin, Store: maps})
 	if err != nil {
 		return err
 	}
-	defer cluster.Close(context.WithoutCancel(ctx)) // replication runs as long as the cluster is open
+	defer manager.Close(context.WithoutCancel(ctx)) // replication runs as long as it is open
 
-	err = cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 128, Replicas: 1})
+	err = manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 128, Replicas: 1})
 	if err != nil && !errors.Is(err, store.ErrConflict) { // an earlier run has created it
 		return err
 	}
-	if err := cluster.AddNode(ctx, added); err != nil {
+	if err := manager.AddNode(ctx, added); err != nil {
 		return err
 	}
-	run, err := cluster.Rebalance(ctx, rebalance.Request{})
+	run, err := manager.Rebalance(ctx, rebalance.Request{})
 	if err != nil {
 		return err
 	}
