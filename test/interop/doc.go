@@ -26,6 +26,7 @@
 //
 //	go test -v -run OrdinaryLife -life.for 1h -life.orders 10000000 -life.vbuckets 1024 -shop.rate 333 -disk.sync 5ms -timeout 0 -engine PATH
 //	go test -v -run ComparisonsUnderLoad -compare.documents 30000 -compare.times 100 -compare.planted 20 -shop.rate 1000 -timeout 0 -engine PATH
+//	go test -v -run AFrozenProcess -frozen.for 45s -parallel 2 -timeout 0 -engine PATH
 //	go test -run SingleCrashes -kills 50 -app.vbuckets 1024 -timeout 0 -engine PATH
 //	go test -run NodeJS -nodejs.starts 10 -engine PATH
 //	go test -run LevelOff -endure 1h -app.rate 100 -timeout 0 -engine PATH
