@@ -82,10 +82,8 @@ type Control struct {
 	Runs    *actors.Bus[RunEvent]
 	log     *slog.Logger
 	records *records
-	// ttlEdits has a lock for each bucket.
-	ttlEdits enginecmd.KeyedLock
 	// bucketEdits keeps a failed creation of a bucket from undoing a concurrent one, and makes
-	// engines get edits in the order of the store. Take it before ttlEdits.
+	// engines get edits in the order of the store.
 	bucketEdits enginecmd.KeyedLock
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock
