@@ -110,11 +110,11 @@ func (a *Agent) HandOver(ctx context.Context) error { return a.HandOverWith(ctx,
 type HandOverOptions struct {
 	// AskPermission means that the caller only stops the engine if there is no error.
 	//
-	// The call then waits until the cluster has settled, and no other machine has a problem with its
-	// node, disk, agent, manager or member of etcd. Meanwhile it moves and delays nothing. It only
-	// succeeds once the other nodes have all of this node's writes on disk. If a problem arises
-	// during the handover, the call fails. The node then gets its actives back, but not before all
-	// other nodes of their bucket are up.
+	// The call then waits until the cluster has settled, and no other machine has a problem with
+	// its node, disk, agent, manager or member of etcd. Meanwhile it moves and delays nothing. It
+	// only succeeds once the other nodes have all of this node's writes on disk. If a problem
+	// arises during the handover, the call fails. The node then gets its actives back, but not
+	// before all other nodes of their bucket are up.
 	//
 	// A leader older than 1.1 ignores this option.
 	AskPermission bool

@@ -187,7 +187,7 @@ func (c *Client) Settled() <-chan struct{} {
 	return settled
 }
 
-// settleWhile settles the oldest abandoned calls, as long as they are finished. The caller holds mu.
+// settleWhile settles the oldest abandoned calls while they are finished. The caller holds mu.
 func (c *Client) settleWhile(isFinished func(*call) bool) {
 	for len(c.unsettled) > 0 && isFinished(c.unsettled[0]) {
 		close(c.unsettled[0].settled)

@@ -244,7 +244,7 @@ func (p *Packet) validate(magic Magic, framing []byte) error {
 	if magic.hasFraming() {
 		maxKey = math.MaxUint8
 	} else if len(framing) > 0 {
-		return fmt.Errorf("mcbp: %v with magic %#02x cannot carry framing extras; a request needs MagicFramingRequest", p.Opcode, byte(magic))
+		return fmt.Errorf("mcbp: %v with magic %#02x has framing extras; a request needs MagicFramingRequest", p.Opcode, byte(magic))
 	}
 	if len(p.Extras) > math.MaxUint8 || len(framing) > math.MaxUint8 || len(p.Key) > maxKey || uint64(body) > math.MaxUint32 {
 		return fmt.Errorf("mcbp: %v with framing extras %d, extras %d, key %d, body %d bytes does not fit",

@@ -243,8 +243,8 @@ type PendingRetry struct {
 	Nodes   []string `json:"nodes,omitempty"`
 }
 
-// Replacement describes a series of commands that replaces or retires machines. The cluster can look
-// whole between two of them, so no machine gets permission to stop while it is unfinished.
+// Replacement describes a series of commands that replaces or retires machines. The cluster can
+// look whole between two of them, so no machine gets permission to stop while it is unfinished.
 type Replacement struct {
 	// Unfinished is false if there is no such replacement.
 	Unfinished bool `json:"unfinished,omitempty"`

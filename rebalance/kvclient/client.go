@@ -66,20 +66,20 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 //   - Its vbucket comes to that node while the write is still on its way.
 //
 // Other clients know nothing of the doubt. An unanswered write overwrites theirs if the node
-// executes it later, which is possible for as long as the network, a frozen node or a takeover holds
-// it up. A dead replica doesn't add to that: nothing is sent behind an unanswered durable write,
-// and the node refuses other writes to its key until it is decided, within 30 s by default. But
-// the client only learns of a bucket's new minimum durability with the next map. Writes that it has
-// pipelined by then may wait for a dead replica one after another, for 30 s each.
+// executes it later, which is possible for as long as the network, a frozen node or a takeover
+// holds it up. A dead replica doesn't add to that: nothing is sent behind an unanswered durable
+// write, and the node refuses other writes to its key until it is decided, within 30 s by default.
+// But the client only learns of a bucket's new minimum durability with the next map. Writes that it
+// has pipelined by then may wait for a dead replica one after another, for 30 s each.
 //
 // A write returns unanswered when its context ends, or its connection has been silent for 10 s.
 // Closing that connection discards what the kernel hasn't delivered. If [Options].Dial wraps its
 // connections, they need the method SetLinger or NetConn for that.
 //
-// Reads and plain writes are pipelined. A durable write has a connection to itself. The client opens
-// at most 100 connections to a node, and closes all but four when they have been idle for a minute.
-// Writes that wait for the same replicas get at most half of the connections that the others leave.
-// Beyond that, they queue.
+// Reads and plain writes are pipelined. A durable write has a connection to itself. The client
+// opens at most 100 connections to a node, and closes all but four when they have been idle for a
+// minute. Writes that wait for the same replicas get at most half of the connections that the
+// others leave. Beyond that, they queue.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
 // reached. If a node rejects it permanently, errors.Is finds the status, such as

@@ -542,7 +542,8 @@ func setWith(set func(*kvclient.Client, context.Context, string, kv.Item) (uint6
 	}
 }
 
-// inCollection negotiates collections, so the key on the wire begins with the ID of the default one.
+// inCollection negotiates collections, so the key on the wire begins with the ID of the default
+// one.
 func inCollection[Token any](
 	set func(*kv.Client, context.Context, uint16, string, []byte, uint64, uint32, uint32) (Token, error),
 ) writeFunc {

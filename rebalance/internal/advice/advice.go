@@ -330,7 +330,10 @@ func FullDiskReboot() Advice {
 
 // FullDiskReturn follows [FullDiskReboot].
 func FullDiskReturn(node string) Advice {
-	return Advice{"When the disk has room again, go back to where you manage the cluster", command("add-back", node) + " && " + command("rebalance")}
+	return Advice{
+		"When the disk has room again, go back to where you manage the cluster",
+		command("add-back", node) + " && " + command("rebalance"),
+	}
 }
 
 // StoppedFailover is for nodes whose graceful failover had to make way for a handover.

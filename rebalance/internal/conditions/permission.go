@@ -51,8 +51,8 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// The counts don't say which node is behind, or whether a move is to blame. Excusing them is safe,
-	// because a handover ends with a wait for all other copies.
+	// The counts don't say which node is behind, or whether a move is to blame. Excusing them is
+	// safe, because a handover ends with a wait for all other copies.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}

@@ -26,7 +26,8 @@ func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
 	differ := func(_ *status, b *bucket) {
 		b.Comparison = &cluster.Comparison{Differences: make([]cluster.DifferingCopies, 1)}
 	}
-	// The letters say whether n1 is blocked when it is in place, when it is out, and in its handover.
+	// The letters say whether n1 is blocked when it is in place, when it is out, and in its
+	// handover.
 	for name, test := range map[string]struct {
 		change func(*status, *bucket)
 		want   string

@@ -12,9 +12,10 @@ import (
 )
 
 // A call for permission ends with its caller, because no stop can follow. A caller that is killed
-// can't withdraw its request, so each holds a shared lock on the engine's folder, and the agent ends
-// a request once nobody has that lock. Unlike a heartbeat, this needs neither the disk nor a clock,
-// and never takes a slow caller for a dead one. A mailbox in memory ends with its callers anyway.
+// can't withdraw its request, so each holds a shared lock on the engine's folder, and the agent
+// ends a request once nobody has that lock. Unlike a heartbeat, this needs neither the disk nor a
+// clock, and never takes a slow caller for a dead one. A mailbox in memory ends with its callers
+// anyway.
 
 // request is the content of [RequestFile].
 type request struct {

@@ -23,8 +23,8 @@ const (
 // Stop announces a clean stop of the engine, or asks for permission for one.
 type Stop struct {
 	ID string `json:"id"`
-	// Deadline is when the caller gives up waiting for the leader's answer. Once the wait is over, it
-	// is the end of the wait.
+	// Deadline is when the caller gives up waiting for the leader's answer. Once the wait is over,
+	// it is the end of the wait.
 	Deadline time.Time `json:"deadline"`
 	// BySystemd means that systemd has begun to stop the engine. That delays the node's failover,
 	// even if nothing is handed over.

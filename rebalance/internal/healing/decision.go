@@ -58,8 +58,8 @@ type decision struct {
 	// stopsRebalance that an operator's has to as well.
 	releases                                 []release
 	awaitsStop, stopsHealing, stopsRebalance bool
-	// turns names the node whose handover is about to take a step, and any whose call for permission
-	// has the turn. queued says why others wait.
+	// turns names the node whose handover is about to take a step, and any whose call for
+	// permission has the turn. queued says why others wait.
 	turns  []string
 	queued map[string]error
 	// result and isBalanced are only set for a goal. isBalanced means that the data is where it

@@ -102,7 +102,8 @@ func TestOnlyTheManagerOfTheCallersMachineMayBeMissingOrUnfit(t *testing.T) {
 		"a stray":          {[]store.Standby{{URL: a}, {URL: "https://x:9"}}, "2 of 3 managers"},
 	} {
 		f := askingCluster(handover.Permission)
-		f.Survey.Managers = Managers{Leader: store.Standby{URL: b}, Standbys: test.standbys, Wanted: 3, Listed: []string{a, b, c}}.Problems()
+		managers := Managers{Leader: store.Standby{URL: b}, Standbys: test.standbys, Wanted: 3, Listed: []string{a, b, c}}
+		f.Survey.Managers = managers.Problems()
 		if err := f.surveyed(f.Nodes[0], &stopProgress{phase: stopWaiting}); test.want == "" {
 			assert.NoError(t, err, name)
 		} else {

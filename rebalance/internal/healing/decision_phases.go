@@ -95,11 +95,11 @@ type stopProgress struct {
 	phase stopPhase
 	// hasAwaitedDisks means that a [persistStep] has run to its end.
 	hasAwaitedDisks bool
-	// doubt is an objection that later snapshots can't show: that step has failed or was left out, or
-	// replicas were missing before the node's own slots were emptied.
+	// doubt is an objection that later snapshots can't show: that step has failed or was left out,
+	// or replicas were missing before the node's own slots were emptied.
 	doubt error
-	// seenAt is when the mark was first seen, calledAt when its latest call was, and endedAt when its
-	// last step ended.
+	// seenAt is when the mark was first seen, calledAt when its latest call was, and endedAt when
+	// its last step ended.
 	seenAt, calledAt, endedAt time.Time
 	// err is why a step has failed, or what the stop has last waited for.
 	err error

@@ -257,8 +257,8 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// A node that is out although its failover is neither counted nor awaits a return has been
-			// back since, or an operator has taken charge of it.
+			// A node that is out although its failover is neither counted nor awaits a return has
+			// been back since, or an operator has taken charge of it.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

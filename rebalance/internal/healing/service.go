@@ -45,7 +45,8 @@ type Parts struct {
 	Voters func(context.Context) ([]store.Voter, error)
 	// Managers lists the managers that are missing or unfit.
 	Managers func(context.Context) ([]ManagerProblem, error)
-	// ClusterStatus returns the status. Only with a forecast does it count the moves of a rebalance.
+	// ClusterStatus returns the status. Only with a forecast does it count the moves of a
+	// rebalance.
 	ClusterStatus func(ctx context.Context, withForecast bool) (cluster.Status, error)
 
 	Health  *health.Monitor

@@ -49,8 +49,8 @@ func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	return now.High
 }
 
-// ShareWait lets the swaps that start from now on share the handover's wait, if all their new copies
-// are on the nodes in flushing. earlier has the nodes' copies when the handover began.
+// ShareWait lets the swaps that start from now on share the handover's wait, if all their new
+// copies are on the nodes in flushing. earlier has the nodes' copies when the handover began.
 func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string) {
 	m.earlier, m.flushing = earlier, flushing
 }

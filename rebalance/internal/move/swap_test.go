@@ -115,7 +115,9 @@ func TestASwapOnlySharesTheWaitWhileItsTargetsAreFlushing(t *testing.T) {
 	copies := func(high, persisted uint64) workercmd.Copies {
 		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: {HighSeqno: high, Persisted: persisted}}}
 	}
-	before := map[string]workercmd.Copies{"a": copies(9, 5), "busy": copies(9, 5), "hung": copies(9, 5), "idle": copies(9, 9), "mute": copies(9, 5)}
+	before := map[string]workercmd.Copies{
+		"a": copies(9, 5), "busy": copies(9, 5), "hung": copies(9, 5), "idle": copies(9, 9), "mute": copies(9, 5),
+	}
 	after := map[string]workercmd.Copies{"a": copies(20, 5), "busy": copies(20, 6), "hung": copies(20, 5), "idle": copies(9, 9)}
 	flushing, stalled := Flushing(before, after)
 	assert.Equal(t, []string{"a", "hung", "mute"}, stalled)

@@ -23,8 +23,9 @@ import (
 // A node that hands over takes working replicas out of their chains. If it had simply stopped, they
 // would have made up for a second fault, so these rules do that instead:
 //
-//   - The actives persist all that the node has before it leaves: [failover.awaitDisks]. A node that
-//     asks for permission stays unless all other copies have done so: [Repairer.AwaitPersisted].
+//   - The actives persist all that the node has before it leaves: [failover.awaitDisks]. A node
+//     that asks for permission stays unless all other copies have done so:
+//     [Repairer.AwaitPersisted].
 //   - If the remaining copies vanish, the vbucket waits for the node's: [view.decideWithoutData].
 //   - If the node still has more than an active that has lost writes, its return keeps that copy
 //     for the operator: [poll.discardable].

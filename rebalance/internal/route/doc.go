@@ -13,8 +13,8 @@
 //   - If A was never sent, it has no effect.
 //   - If A was answered, the node has executed or refused it. A durable write with an ambiguous
 //     answer may still be committed, but until that is decided, the active refuses B.
-//   - If A is unanswered and B goes to the same node, B waits for A's answer, or is behind A. We never
-//     negotiate unordered execution, so the node executes a connection's requests in order.
+//   - If A is unanswered and B goes to the same node, B waits for A's answer, or is behind A. We
+//     never negotiate unordered execution, so the node executes a connection's requests in order.
 //   - If A is unanswered and another node executes B, then A's node is not the active. Either it
 //     has executed A before it gave up the vbucket, or it refuses A, or it was failed over and its
 //     copy no longer counts.

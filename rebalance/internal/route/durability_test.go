@@ -29,7 +29,8 @@ func TestDurableBatchesAreSplitByVBucketAndReplica(t *testing.T) {
 
 func TestOnlyKeysWithDurableRequestsLeaveThePlainPartOfABatch(t *testing.T) {
 	plain := func(key string) mcbp.Packet {
-		return mcbp.Packet{Opcode: mcbp.OpSubdocCounter, Key: []byte(key), FramingExtras: mcbp.FrameInfo{ID: mcbp.FrameInfoPreserveTTL}.Append(nil)}
+		extras := mcbp.FrameInfo{ID: mcbp.FrameInfoPreserveTTL}.Append(nil)
+		return mcbp.Packet{Opcode: mcbp.OpSubdocCounter, Key: []byte(key), FramingExtras: extras}
 	}
 	durable := plain("a")
 	durable.FramingExtras = mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(durable.FramingExtras)

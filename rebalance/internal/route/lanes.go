@@ -51,8 +51,8 @@ type group struct {
 // lane is a connection for writes.
 type lane struct {
 	*session
-	// stallsAfter replaces stalledAfter for plain writes. It doubles from lane to lane, because on a
-	// slow link they only slow each other.
+	// stallsAfter replaces stalledAfter for plain writes. It doubles from lane to lane, because on
+	// a slow link they only slow each other.
 	stallsAfter time.Duration
 	group       group
 	// calls includes those that have returned unanswered, and doubts counts their keys.

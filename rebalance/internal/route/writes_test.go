@@ -28,7 +28,10 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 			for i := range 50 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i)*20*time.Microsecond)
 				w := &call{group: group{kind: PlainWrite + Kind(i)%(kinds-1)}, routed: n.first, addr: n.node.Addr(), isBatch: i%2 == 0}
-				batch := []mcbp.Packet{{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i%5)}, {Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)}}
+				batch := []mcbp.Packet{
+					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i%5)},
+					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)},
+				}
 				w.keys = writtenKeys(batch[:1+writer%2])
 				_, _ = n.client.sendTo(ctx, w, batch[:1+writer%2]) // any outcome will do
 				cancel()

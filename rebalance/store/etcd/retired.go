@@ -26,8 +26,8 @@ type Profile struct {
 	Settings string
 	// Managers is the number of managers that the cluster should have, or 0 if that is unknown.
 	Managers int
-	// URLs are the URLs of those managers, if they are known. They tell on which machine a manager is
-	// missing, so that this machine can still get permission to stop. Since 1.2.
+	// URLs are the URLs of those managers, if they are known. They tell on which machine a manager
+	// is missing, so that this machine can still get permission to stop. Since 1.2.
 	URLs []string
 }
 
