@@ -166,6 +166,13 @@ func (c *Client) Abandoned() int {
 	return c.abandoned
 }
 
+// Unanswered returns how many requests await their answers, whether abandoned or not. Since 1.2.
+func (c *Client) Unanswered() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.calls)
+}
+
 // HasAbandoned reports whether a call that [Client.Abandoned] counts has a request for key. Since
 // 1.1.
 func (c *Client) HasAbandoned(key string) bool {

@@ -168,7 +168,8 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 //
 // The order of writes holds for the document that key names, also if request negotiates collections
 // and puts a prefix before it. Other calls of Do share the connection and its features. SetDurably
-// and Batch wait for key while request runs, unless they are given the context that request got.
+// and Batch wait for key until request has returned, or has left the connection unused for a
+// quarter of a second. If request calls them with its own context, they don't wait for it.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	if request == nil {
 		return errors.New("kvclient: the request is nil")

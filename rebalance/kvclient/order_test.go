@@ -276,6 +276,28 @@ func TestIdleConnectionsAreReplacedWhenABusyOneIsSilent(t *testing.T) {
 	})
 }
 
+func TestWritesDoNotUseUpTheIdleConnectionsThatWereLost(t *testing.T) {
+	for name, write := range writes {
+		withLosableConnections(t, func(t *testing.T, client *kvclient.Client, lose func()) {
+			var writers sync.WaitGroup
+			for i := range 50 {
+				writers.Go(func() { assert.NoError(t, write(t.Context(), client, fmt.Sprint("burst", i), "")) })
+			}
+			actortest.Elapse(time.Second)
+			lose()
+			for i := range 50 {
+				actortest.Elapse(100 * time.Millisecond)
+				writers.Go(func() {
+					if err := write(aSecond(t), client, fmt.Sprint(i), ""); i >= 5 {
+						assert.NoError(t, err, "%s %d", name, i)
+					}
+				})
+			}
+			writers.Wait()
+		})
+	}
+}
+
 func TestCloseEndsTheWaitForAKeyInDoubt(t *testing.T) {
 	withDistantClient(t, func(t *testing.T, c *distant) {
 		require.Error(t, writes["Set"](aSecond(t), c.Client, "k", "lost"))
@@ -327,6 +349,28 @@ func TestACallbackCanWriteItsOwnKeyThroughTheClient(t *testing.T) {
 		for name, write := range writes {
 			nested := func(ctx context.Context, _ *kv.Client, _ uint16) error { return write(ctx, c.Client, "k", name) }
 			require.NoError(t, c.Do(aSecond(t), "k", nested))
+			assert.Equal(t, name, c.value(t, "k"))
+		}
+	})
+}
+
+func TestACallbackCanWriteItsOwnKeyWithAnotherContext(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		for name, write := range writes {
+			nested := func(context.Context, *kv.Client, uint16) error { return write(aSecond(t), c.Client, "k", name) }
+			require.NoError(t, c.Do(t.Context(), "k", nested), name)
+			assert.Equal(t, name, c.value(t, "k"))
+		}
+	})
+}
+
+func TestACallbackCanWriteItsOwnKeyOnceItsDoubtHasEnded(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		for name, write := range writes {
+			require.Error(t, writes["Do"](within(t, 5*roundTrip), c.Client, "k", "late"))
+			nested := func(ctx context.Context, _ *kv.Client, _ uint16) error { return write(ctx, c.Client, "k", name) }
+			require.NoError(t, c.Do(aSecond(t), "k", nested), name)
+			actortest.Elapse(time.Second)
 			assert.Equal(t, name, c.value(t, "k"))
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -144,6 +145,51 @@ func TestDurableWritesGoOnBesideManySilentConnections(t *testing.T) {
 			require.Error(t, writes["SetDurably"](within(t, 20*roundTrip), c.Client, fmt.Sprint(i), "lost"))
 		}
 		assert.NoError(t, writes["SetDurably"](aSecond(t), c.Client, "k", ""))
+	})
+}
+
+func TestCallsOfDifferentKindsShareAHotKey(t *testing.T) {
+	for _, other := range []string{"Set", "Batch"} {
+		withDistantClient(t, func(t *testing.T, c *distant) {
+			var writers sync.WaitGroup
+			var failed atomic.Int64
+			for i := range 400 {
+				writers.Go(func() {
+					if writes[[]string{"Do", other}[i%2]](within(t, 50*roundTrip), c.Client, "k", "") != nil {
+						failed.Add(1)
+					}
+				})
+				actortest.Elapse(roundTrip / 2)
+			}
+			writers.Wait()
+			assert.Zero(t, failed.Load(), other)
+		})
+	}
+}
+
+func TestARepeatedBatchWaitsWithoutAGoroutineForEachKey(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		batchOf := func(value string) (batch []mcbp.Packet) {
+			for i := range 1000 {
+				batch = append(batch, setPacket(fmt.Sprint(i), value))
+			}
+			return batch
+		}
+		_, err := c.Batch(within(t, 5*roundTrip), batchOf("late"))
+		require.NoError(t, err)
+		before, answered := runtime.NumGoroutine(), make(chan []mcbp.Frame)
+		go func() {
+			answers, _ := c.Batch(t.Context(), batchOf("newer")) // an error leaves no answers
+			answered <- answers
+		}()
+		synctest.Wait()
+		assert.Less(t, runtime.NumGoroutine(), before+100)
+		answers := <-answered
+		require.Len(t, answers, 1000)
+		for i, answer := range answers {
+			require.True(t, succeeded(answer))
+			require.Equal(t, "newer", c.value(t, fmt.Sprint(i)))
+		}
 	})
 }
 

@@ -129,7 +129,9 @@ func TestManyWaitingDurableWritesOnlyDelayThoseForTheSameReplica(t *testing.T) {
 		}
 		actortest.Elapse(time.Second)
 		plain := key("n2")
-		writers.Go(func() { assert.Error(t, writes["SetDurably"](t.Context(), client, plain, ""), "it waits for a connection") })
+		writers.Go(func() {
+			assert.Error(t, writes["SetDurably"](t.Context(), client, plain, ""), "it waits for a connection")
+		})
 		synctest.Wait()
 		_, err := client.Set(aSecond(t), plain, kv.Item{})
 		require.NoError(t, err)

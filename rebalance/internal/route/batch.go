@@ -33,18 +33,20 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mcbp.Frame {
 	return inParallel(requests, c.split(m, requests), func(p part, batch []mcbp.Packet) (answers []mcbp.Frame) {
 		size := len(batch)
-		if p.kind == DurableWrite {
+		if p.kind == DurableWrite || p.behind != nil {
 			size = 1
 		}
 		for next := range slices.Chunk(batch, size) {
 			w := &call{group: p.group, routed: m, addr: p.addr, keys: writtenKeys(next), isBatch: true}
 			received, err := c.sendTo(ctx, w, next)
 			if err == nil {
-				answers = append(answers, received...)
-				continue
+				if answers = append(answers, received...); p.behind == nil {
+					continue
+				}
 			}
 			newest, _ := c.latest()
-			if (errors.Is(err, errNewMap) || errors.Is(err, errBusyKey)) && newest != nil && newest.identity() == m.identity() {
+			goesOn := err == nil || errors.Is(err, errNewMap) || errors.Is(err, errBusyKey)
+			if goesOn && newest != nil && newest.identity() == m.identity() {
 				return append(answers, c.Batch(ctx, newest, batch[len(answers):])...)
 			}
 			break
@@ -59,6 +61,9 @@ type part struct {
 	addr string
 	// key is set if it is in use, and so may have to wait.
 	key string
+	// behind is set instead if an earlier batch has left it in doubt. One request then waits for
+	// all.
+	behind *turn
 	// sender spreads the vbuckets with durable writes.
 	sender int
 }
@@ -81,7 +86,11 @@ func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
 			p.group, p.sender = m.groupOf(DurableWrite, request.VBucket, false), senders[request.VBucket]
 		}
 		if n := c.nodes[p.addr]; n != nil && n.isBusy(string(request.Key)) && !slices.Contains(reads, request.Opcode) {
-			p.key = string(request.Key)
+			if first := n.keys[string(request.Key)][0]; first.doubts > 0 && len(first.keys) > 1 {
+				p.behind = first
+			} else {
+				p.key = string(request.Key)
+			}
 		}
 		return p
 	})

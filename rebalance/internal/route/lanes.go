@@ -2,6 +2,7 @@ package route
 
 import (
 	"cmp"
+	"slices"
 	"time"
 )
 
@@ -80,6 +81,12 @@ func (l *lane) isSilent(period time.Duration) bool {
 	return l.doubts > 0
 }
 
+// isUnused reports whether a lane's callbacks have been busy with something else for a while.
+func (l *lane) isUnused() bool {
+	checked := l.checked.Load()
+	return checked != nil && l.isSilent(stalledAfter) && checked.node.Unanswered() == 0
+}
+
 // takesMore reports whether a busy lane may get another call.
 func (l *lane) takesMore() bool {
 	switch {
@@ -123,6 +130,14 @@ func (n *node) choose(w *call) *lane {
 		return idle
 	}
 	return shortest
+}
+
+// maybeLost reports whether l has been idle since before another lane fell silent. A firewall may
+// have dropped both, and a login costs less than a write in doubt.
+func (n *node) maybeLost(l *lane, kind Kind) bool {
+	return l.calls == 0 && slices.ContainsFunc(n.lanes[kind], func(other *lane) bool {
+		return other.calls > 0 && other.since.After(l.since) && other.isSilent(stalledAfter)
+	})
 }
 
 // closeIdle disconnects the lanes that have been idle for period, except for the first keep of each

@@ -43,9 +43,15 @@ func (n *node) enter(w *call) *turn {
 	at := 0
 	if len(w.keys) == 1 {
 		queue := n.keys[w.keys[0]]
-		if at = w.position(queue); at > 0 && queue[at-1].admits(w, at == 1) {
-			queue[at-1].addCalls(1)
-			return queue[at-1]
+		at = w.position(queue)
+		for _, t := range slices.Backward(queue[:at]) { // calls that are still unsent need no order
+			if t.admits(w, at == 1) {
+				t.addCalls(1)
+				return t
+			}
+			if t.phase != awaitingKeys {
+				break
+			}
 		}
 	} else if slices.ContainsFunc(w.keys, n.isBusy) {
 		return nil
@@ -65,18 +71,33 @@ func (n *node) enter(w *call) *turn {
 //   - Plain writes pass those that await a lane, perhaps because of a dead replica.
 //   - A nested call passes running callbacks, or it would wait for its own caller. So does a single
 //     plain write, which is retried if they get it refused.
+//   - Any call passes callbacks that have stopped using their lane, because one of them may have
+//     made it with another context.
 func (w *call) position(queue []*turn) int {
 	at, passesCallbacks := len(queue), w.isNested || (w.kind == PlainWrite && !w.isBatch)
 	for i, t := range slices.Backward(queue) {
 		switch {
 		case t.phase == awaitingLane && t.kind != PlainWrite && w.kind == PlainWrite,
-			t.phase == writing && t.kind == Write && t.doubts == 0 && passesCallbacks:
+			t.phase == writing && t.kind == Write && t.doubts == 0 && (passesCallbacks || t.lane.isUnused()):
 			at = i
 		case t.phase == writing:
 			return at
 		}
 	}
 	return at
+}
+
+// overtake returns an earlier turn for w if it may now pass some that it waits for, or else t.
+func (n *node) overtake(w *call, t *turn) *turn {
+	if t.phase != awaitingKeys {
+		return t
+	}
+	queue := n.keys[w.keys[0]]
+	if ahead := queue[:slices.Index(queue, t)]; w.position(ahead) == len(ahead) {
+		return t
+	}
+	n.leave(t)
+	return n.enter(w)
 }
 
 func (t *turn) admits(w *call, isFirst bool) bool {
@@ -110,6 +131,9 @@ func (n *node) assignLanes(g group) {
 			return
 		}
 		n.waiting[g] = n.waiting[g][1:]
+		if n.maybeLost(t.lane, t.kind) {
+			t.lane.Reset()
+		}
 		t.lane.group = g
 		t.lane.addCalls(t.calls)
 		if t.phase = passed; len(t.keys) != 1 || n.keys[t.keys[0]][0] == t {

@@ -47,7 +47,7 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	}
 	var conn *kv.Client
 	defer func() { c.leave(n, t, conn) }()
-	if err := c.await(ctx, w, t); err != nil {
+	if t, err = c.await(ctx, w, n, t); err != nil {
 		return err
 	}
 	if conn, _, err = c.connect(ctx, t.lane.session, w.routed, w.addr); err != nil {
@@ -93,23 +93,29 @@ func (c *Client) enter(w *call) (*node, *turn, error) {
 	return nil, nil, errBusyKey
 }
 
-// await returns nil when t is admitted. Until then w gets no NOT_MY_VBUCKET, so only a poll can
-// reveal that its vbucket has moved.
-func (c *Client) await(ctx context.Context, w *call, t *turn) error {
+// await returns the turn of w, which is admitted unless there is an error. Until then w gets no
+// NOT_MY_VBUCKET, so only a poll can reveal that its vbucket has moved.
+func (c *Client) await(ctx context.Context, w *call, n *node, t *turn) (*turn, error) {
 	select {
 	case <-t.admitted:
-		return nil
+		return t, nil
 	default:
 	}
-	select {
-	case <-t.admitted:
-		return nil
-	case <-w.routed.replaced:
-		return errNewMap
-	case <-c.closing:
-		return ErrClosed
-	case <-ctx.Done():
-		return fmt.Errorf("%s has yet to answer an earlier write", w.addr)
+	for patience := stalledAfter; ; patience *= 2 {
+		select {
+		case <-t.admitted:
+			return t, nil
+		case <-w.routed.replaced:
+			return t, errNewMap
+		case <-c.closing:
+			return t, ErrClosed
+		case <-ctx.Done():
+			return t, fmt.Errorf("%s has yet to answer an earlier write", w.addr)
+		case <-time.After(patience):
+			c.mu.Lock()
+			t = n.overtake(w, t)
+			c.mu.Unlock()
+		}
 	}
 }
 

@@ -141,7 +141,8 @@ func TestATurnThatWasPassedWaitsForThePlainWrite(t *testing.T) {
 }
 
 func TestOnlyRunningCallbacksArePassed(t *testing.T) {
-	running, waiting := &turn{call: &call{group: group{kind: Write}}, phase: writing}, &turn{call: &call{group: group{kind: Write}}}
+	waiting := &turn{call: &call{group: group{kind: Write}}}
+	running := &turn{call: waiting.call, phase: writing, lane: &lane{session: new(session)}}
 	inDoubt := &turn{call: running.call, phase: writing, doubts: 1}
 	for _, w := range []*call{{group: group{kind: PlainWrite}}, {group: group{kind: DurableWrite}, isNested: true}} {
 		assert.Equal(t, 0, w.position([]*turn{running, waiting}))
