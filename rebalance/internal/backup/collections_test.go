@@ -234,6 +234,20 @@ func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T
 	})
 }
 
+func TestCollectionsAreRestoredToANodeThatTheManagerCannotReach(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8})
+		w.set("orders", 8, "k", 0)
+		w.create(backup.Schedule{})
+		require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 4}))
+		w.network.Forbid("backup", managerAddr, false)
+		w.network.Forbid("manager", addrOf("n1"), true)
+		w.network.Lose("manager", addrOf("n1"))
+		w.restore(backup.Source{}, "single", backup.Policy{})
+		assert.Equal(w, w.snapshot("orders"), w.snapshot("single"))
+	})
+}
+
 func TestACatchUpDropsCollections(t *testing.T) {
 	withAndWithoutManager(t, func(w *world, _ bool) {
 		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8, "shop.b": 9, "old": 9, "old.c": 10})

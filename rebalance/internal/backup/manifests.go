@@ -109,6 +109,8 @@ func changed(m collections.Manifest, change collections.Restore) (_ collections.
 	return next, refused, nil
 }
 
+var errNotTaken = errors.New("not all nodes have taken the change of the collections")
+
 // editManifest makes a change, through the manager if possible, and succeeds once the nodes show
 // it. It returns the additions that aren't allowed; a dry run only finds those.
 func (r *restoration) editManifest(ctx context.Context, change collections.Restore) (refused map[string]error, err error) {
@@ -133,8 +135,13 @@ func (r *restoration) editManifest(ctx context.Context, change collections.Resto
 				return 1, silent
 			case !lacksChange:
 				return 0, nil
-			case wasSent:
-				return 1, errors.New("not all nodes have taken the change of the collections")
+			case wasSent && direct.hasWritten, wasSent && next.UID != newestOf(all).UID:
+				return 1, errNotTaken
+			case wasSent: // we may reach a node that the manager can't
+				if err := direct.write(ctx, m, all, next); err != nil {
+					return 1, fmt.Errorf("%w: %v", errNotTaken, err) //nolint:errorlint // the manager may yet succeed
+				}
+				continue
 			}
 			if err = r.bucket.askManager(ctx, m, change); errors.Is(err, errNoManager) {
 				if err = silent; err == nil { // that node may have a newer manifest

@@ -122,7 +122,7 @@ func settle(ctx context.Context, b Bucket, undone *plan) (r *round, err error) {
 
 // save stores a record if it differs from the stored one.
 func (r *round) save(ctx context.Context, next Record) error {
-	if next.Conflict == nil && r.mayStillConflict(next) {
+	if r.mayStillConflict(next) {
 		next.Conflict = r.record.Conflict
 	}
 	if text := next.stored(); !bytes.Equal(text, r.record.stored()) {
@@ -134,8 +134,8 @@ func (r *round) save(ctx context.Context, next Record) error {
 	return nil
 }
 
-// mayStillConflict reports whether the stored conflict only seems to be over, because a server that
-// takes part in it hasn't answered.
+// mayStillConflict reports whether the stored conflict may only seem to have changed or ended,
+// because a server that takes part in it hasn't answered.
 func (r *round) mayStillConflict(next Record) bool {
 	c := r.record.Conflict
 	isDropped := func(v Version) bool { return next.changed[v.Key] > r.record.UID && !next.has(v.Key) }

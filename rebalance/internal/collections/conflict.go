@@ -25,6 +25,18 @@ func (c *Conflict) Error() string {
 	return fmt.Sprintf("the ID %x belongs to %s %s, but to %s %s", c[0].ID, c[0].Name, c[0].where(), c[1].Name, c[1].where())
 }
 
+// LostWithout returns the version that would lose documents if the servers in staying took over the
+// actives of those in leaving: a copy that becomes active drops what its node's manifest lacks.
+func (c *Conflict) LostWithout(leaving, staying []string) (lost Version, exists bool) {
+	for _, v := range c {
+		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
+		if slices.ContainsFunc(leaving, has) && slices.ContainsFunc(staying, func(node string) bool { return !has(node) }) {
+			return v, true
+		}
+	}
+	return Version{}, false
+}
+
 func (v Version) where() string {
 	if len(v.Nodes) == 0 {
 		return "in the manager's store"

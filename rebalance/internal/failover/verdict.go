@@ -3,11 +3,13 @@ package failover
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -89,6 +91,23 @@ func (f *facts) verdict() error {
 	}
 	if len(f.serving) > 0 {
 		return &cluster.StillServing{Nodes: f.serving}
+	}
+	return f.checkCollections()
+}
+
+// checkCollections refuses to give up one side of a conflict of collections.
+func (f *facts) checkCollections() error {
+	for _, doc := range f.docs {
+		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
+		if record.Conflict == nil {
+			continue
+		}
+		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
+		if lost, exists := record.Conflict.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
+			return fmt.Errorf("a failover would drop %s of bucket %q, because %w. "+
+				"Bring the node back and resolve that as the status says, or give the collection up (--allow-unsafe)",
+				lost.WithID(), doc.Name, record.Conflict)
+		}
 	}
 	return nil
 }

@@ -68,6 +68,19 @@ func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []st
 	return turn.ShareManifest(ctx, bucket, nodes)
 }
 
+// SettleSoon is [collections.Settle] for a caller that can't wait long. If it doesn't get the turn,
+// another change has, and that settles the bucket too.
+func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
+	waiting, cancel := context.WithTimeout(ctx, clientReadTimeout)
+	defer cancel()
+	turn, err := p.AwaitTurn(waiting, bucket)
+	if err != nil {
+		return err
+	}
+	defer turn.Done()
+	return collections.Settle(ctx, p.forClient(bucket))
+}
+
 // Manifest returns the newest manifest of a bucket's collections.
 func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Manifest, error) {
 	return collections.Current(ctx, p.forClient(bucket))

@@ -11,7 +11,13 @@ import (
 // becomes active drops whatever its new node's manifest lacks.
 func (w *bucketWork) checkCollections(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
-	if err != nil {
+	if err != nil || len(doc.Collections) == 0 {
+		return err
+	}
+	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the record may be 30 s old
+		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("collections_not_shared", "err", err)
+	}
+	if doc, err = w.Buckets.Get(ctx, w.name); err != nil {
 		return err
 	}
 	record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one

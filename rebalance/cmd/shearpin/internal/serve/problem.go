@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -28,6 +29,7 @@ var kinds = []struct {
 	{matches(rebalance.ErrNoNodesLeft), http.StatusConflict, client.CodeNoNodesLeft},
 	{as[*rebalance.UnsafeFailover], http.StatusConflict, client.CodeUnsafe},
 	{as[*rebalance.StillServing], http.StatusConflict, client.CodeUnsafe},
+	{as[*collections.Conflict], http.StatusConflict, client.CodeUnsafe},
 	{matches(rebalance.ErrUnknownNode), http.StatusNotFound, client.CodeUnknownNode},
 	{as[*rebalance.NodeNotReadyError], http.StatusGatewayTimeout, client.CodeNodeNotReady},
 	{as[*rebalance.NoSuchVBucketError], http.StatusNotFound, client.CodeNotFound},
