@@ -298,6 +298,7 @@ func refusal(answer *http.Response, where string) error {
 		// A manager uses the same code for an unknown route as for an unknown bucket.
 		if r := answer.Request; body.Error.Text == "there is no "+r.Method+" "+r.URL.Path {
 			body.Error.Text += "; if the manager's release is older than this program's, upgrade it"
+			body.Error.Field, body.Error.Value = "path", r.URL.Path
 		}
 		return body.Error
 	}

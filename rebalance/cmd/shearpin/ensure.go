@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -27,7 +28,8 @@ func (c creation) mayExist(err error) bool {
 
 // isGone reports whether err only says that there is nothing to delete, and that is fine.
 func (d deletion) isGone(err error) bool {
-	return d.IfExists && (hasCode(err, client.CodeNotFound) || hasCode(err, client.CodeUnknownNode))
+	p, ok := errors.AsType[*client.Problem](err)
+	return d.IfExists && ok && p.Field != "path" && (p.Code == client.CodeNotFound || p.Code == client.CodeUnknownNode)
 }
 
 // differences are the settings in which an existing object differs from the command line.

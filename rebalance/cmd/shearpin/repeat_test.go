@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +20,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 	"github.com/shearpin/shearpin/test/long"
 )
@@ -225,6 +229,23 @@ func TestIfNotExistsNamesDifferencesAndKeepsPasswords(t *testing.T) {
 		"nodes add n0=$n3":                                "instead of " + p.nodes[3].Addr(),
 	} {
 		p.expect(line+" --if-not-exists", difference)
+	}
+}
+
+func TestIfExistsDoesNotTakeAWrongURLForAMissingObject(t *testing.T) {
+	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusNotFound)
+		problem := &client.Problem{Code: client.CodeNotFound, Text: "there is no " + r.Method + " " + r.URL.Path}
+		assert.NoError(t, json.NewEncoder(w).Encode(client.Refusal{Error: problem}))
+	}))
+	defer manager.Close()
+	token := filepath.Join(t.TempDir(), "token")
+	require.NoError(t, os.WriteFile(token, []byte("a token that is long enough"), 0o600))
+	for _, line := range []string{"buckets delete b --yes", "users remove shop", "collections delete b shop --yes", "nodes remove n0"} {
+		words, out := append(strings.Fields(line), "--if-exists", "--control", manager.URL+"/wrong", "--token-file", token), new(log)
+		assert.Equal(t, exitFailed, run(words, streams{in: strings.NewReader(""), out: out, err: out}), line)
+		assert.Contains(t, out.String(), "there is no ")
 	}
 }
 

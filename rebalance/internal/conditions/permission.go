@@ -7,6 +7,7 @@ import (
 	"unicode"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 // This file says what in a status keeps a machine from getting permission to stop. That is
@@ -23,7 +24,7 @@ type Caller struct {
 }
 
 // lasting are the warnings that a working machine can have for weeks. Often all machines have them,
-// and the cure is a round of reboots.
+// and the cure is a round of reboots. The same goes for a low limit on open files.
 var lasting = []cluster.WarningKind{
 	cluster.WarningDisk, cluster.WarningMemory, cluster.WarningQuota, cluster.WarningConnections,
 	cluster.WarningClock, cluster.WarningEngine, cluster.WarningCompaction,
@@ -84,7 +85,7 @@ func warnings(s cluster.Status) (unmet []cluster.Unmet) {
 		}
 	}
 	for _, w := range s.Warnings {
-		if !slices.Contains(lasting, w.Kind) {
+		if hasFewFiles := strings.Contains(w.Text, openfiles.Advice); !hasFewFiles && !slices.Contains(lasting, w.Kind) {
 			unmet = append(unmet, ofNode(w.Node, "%s: %s", w.Node, w.Text))
 		}
 	}

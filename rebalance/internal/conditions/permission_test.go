@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
@@ -22,6 +23,9 @@ func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
 		return func(_ *status, b *bucket) {
 			b.Comparison = &cluster.Comparison{Unreadable: []cluster.UnreadableCopy{{Node: node}}}
 		}
+	}
+	fewFiles := func(s *status, _ *bucket) {
+		s.Warnings = []cluster.NodeWarning{{Node: "n0", Kind: cluster.WarningConfiguration, Text: openfiles.Advice}}
 	}
 	differ := func(_ *status, b *bucket) {
 		b.Comparison = &cluster.Comparison{Differences: make([]cluster.DifferingCopies, 1)}
@@ -39,6 +43,7 @@ func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
 		"its own failover":      {func(s *status, _ *bucket) { s.Members[1].Membership = cluster.FailedOver }, "---"},
 		"a new warning":         {warn("n0", "new"), "xxx"},
 		"a refused file":        {warn("n0", cluster.WarningConfiguration), "xxx"},
+		"few open files":        {fewFiles, "---"},
 		"its own warning":       {warn("n1", "new"), "---"},
 		"an old engine":         {warn("n0", cluster.WarningEngine), "---"},
 		"a new problem":         {problem("the manifests are in conflict"), "xxx"},
