@@ -9,15 +9,18 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
+var failingDisk, hungDisk = fault.FullDisk{}, fault.SlowDisk{Kinds: []kvnode.DiskKind{kvnode.DiskWrite}}
+
 // onStuckDisks runs a test in which the replica of d.vb has changes that it can't persist.
-func onStuckDisks(t *testing.T, test func(t *testing.T, d *damaged, stuck string, free func())) {
-	for _, trouble := range []fault.Action{fault.FullDisk{}, fault.SlowDisk{Kinds: []kvnode.DiskKind{kvnode.DiskWrite}}} {
+func onStuckDisks(t *testing.T, troubles []fault.Action, test func(t *testing.T, d *damaged, stuck string, free func())) {
+	for _, trouble := range troubles {
 		t.Run(trouble.String(), func(t *testing.T) {
 			clustertest.InVirtualTime(t, func(t *testing.T) {
 				d := &damaged{faults: fault.NewScript(1)}
@@ -36,7 +39,7 @@ func onStuckDisks(t *testing.T, test func(t *testing.T, d *damaged, stuck string
 }
 
 func TestCopiesOnAStuckDiskAreNotCompared(t *testing.T) {
-	onStuckDisks(t, func(t *testing.T, d *damaged, stuck string, free func()) {
+	onStuckDisks(t, []fault.Action{failingDisk, hungDisk}, func(t *testing.T, d *damaged, stuck string, free func()) {
 		report := d.verify()
 		require.Len(t, report.Differences, 8)
 		for _, difference := range report.Differences {
@@ -51,7 +54,7 @@ func TestCopiesOnAStuckDiskAreNotCompared(t *testing.T) {
 }
 
 func TestACopyIsKeptUntilTheChangesInItsMemoryAreSaved(t *testing.T) {
-	onStuckDisks(t, func(t *testing.T, d *damaged, stuck string, free func()) {
+	onStuckDisks(t, []fault.Action{hungDisk}, func(t *testing.T, d *damaged, stuck string, free func()) {
 		chain := d.Map()[d.vb]
 		copies, err := d.Client(chain.Active()).VBuckets(d.Ctx)
 		require.NoError(t, err)
@@ -61,6 +64,19 @@ func TestACopyIsKeptUntilTheChangesInItsMemoryAreSaved(t *testing.T) {
 
 		free()
 		require.NoError(t, d.choose(chain.Active(), false))
+		assert.EqualValues(t, copies[d.vb].NumItems, d.status().Saved[0].Changes)
+	})
+}
+
+// A damaged index makes an engine's flushes fail for ever, and the cure is to replace that copy.
+func TestACopyWhoseFlushesFailIsSavedFromMemory(t *testing.T) {
+	onStuckDisks(t, []fault.Action{failingDisk}, func(t *testing.T, d *damaged, _ string, free func()) {
+		active := d.Map()[d.vb].Active()
+		copies, err := d.Client(active).VBuckets(d.Ctx)
+		require.NoError(t, err)
+		actortest.Elapse(time.Second)
+		defer time.AfterFunc(5*time.Second, free).Stop() // for the new copy
+		require.NoError(t, d.choose(active, false))
 		assert.EqualValues(t, copies[d.vb].NumItems, d.status().Saved[0].Changes)
 	})
 }

@@ -114,6 +114,8 @@ type tailReader struct {
 	queries *kv.Client
 	node    *kv.Endpoint
 	open    kv.DCPOpen
+	// cannotFlush is [vbstream.Part].CannotFlush for the current tail.
+	cannotFlush bool
 }
 
 func (r *tailReader) connect(ctx context.Context) (err error) {
@@ -145,7 +147,7 @@ func (r *tailReader) close() {
 // the meantime.
 func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
 	// Only copies that are saved whole may still be in their chains, and those are never Open.
-	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole}
+	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole, CannotFlush: r.cannotFlush}
 	return func(yield func(mcbp.Frame, error) bool) {
 		if err := r.connect(ctx); err != nil {
 			yield(nil, err)

@@ -3,8 +3,10 @@ package backup
 import (
 	"context"
 	"iter"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -44,9 +46,11 @@ func (r *tailReader) lastUnreadable(ctx context.Context, t workercmd.Tail, limit
 }
 
 // salvage is like read. If the stream fails, it sets isPartial, and continues after the last
-// unreadable document.
+// unreadable document. It also reads a copy whose flushes fail, as they do with a damaged index.
 func (r *tailReader) salvage(ctx context.Context, t workercmd.Tail, isPartial *bool) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
+		r.cannotFlush = r.flushesFail(ctx, t)
+		defer func() { r.cannotFlush = false }()
 		hasFailed := false
 		for f, err := range r.read(ctx, t) {
 			if hasFailed = vbstream.IsUnreadable(err); !hasFailed && !yield(f, err) {
@@ -63,5 +67,34 @@ func (r *tailReader) salvage(ctx context.Context, t workercmd.Tail, isPartial *b
 		} else if t.From < t.To {
 			r.read(ctx, t)(yield)
 		}
+	}
+}
+
+// flushesFail reports whether a copy is seen to stay behind a tail's end while the engine counts
+// failed writes. A disk that is only slow, or hangs, causes none.
+func (r *tailReader) flushesFail(ctx context.Context, t workercmd.Tail) bool {
+	if r.connect(ctx) != nil { // the reading reports that
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	for before := ""; ; {
+		failures := "0"
+		err := r.queries.Stats(ctx, "disk-failures", func(key, value string) {
+			if key == "ep_data_write_failed" {
+				failures = value
+			}
+		})
+		if err != nil || failures == "0" {
+			return false
+		}
+		if now, err := r.queries.VBucketSeqno(ctx, t.VB); err != nil || now.Persisted >= t.To {
+			return false
+		}
+		if before != "" && failures != before {
+			return true
+		}
+		before = failures
+		timing.Sleep(ctx, time.Second)
 	}
 }

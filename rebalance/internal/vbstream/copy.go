@@ -47,6 +47,8 @@ type Part struct {
 	From, To uint64
 	// IsIdle means that the copy receives no changes, so its open snapshot will never be complete.
 	IsIdle bool
+	// CannotFlush means that the copy's flushes fail, so that a wait for them would be in vain.
+	CannotFlush bool
 }
 
 // Copy is like [Reader.Stream] for a part of an active or a replica. Unless it fails, the stream
@@ -59,6 +61,10 @@ func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[m
 	}
 	return func(yield func(mcbp.Frame, error) bool) {
 		if part.From >= part.To {
+			return
+		}
+		if part.CannotFlush {
+			r.readUnflushed(request, yield)
 			return
 		}
 		switch isCutOff, err := awaitPersistence(ctx, engine, part); {
@@ -146,6 +152,16 @@ func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, e
 			return
 		}
 	}
+}
+
+// readUnflushed reads a copy whose flushes fail. Its cursor holds back no more than the flusher's
+// does. It is pinned, so that the engine can't crash if the flushes succeed again.
+func (r *Reader) readUnflushed(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
+	if err := r.write(appendControl(nil, "supports_cursor_dropping", "false")); err != nil {
+		yield(nil, err)
+		return
+	}
+	r.readCutOff(request, yield)
 }
 
 // seqnoOf returns the seqno that a frame takes its stream to, or 0.
