@@ -55,3 +55,14 @@ func TestAFailoverDoesNotDropOneSideOfAConflict(t *testing.T) {
 		assert.Contains(t, ids, "own0")
 	})
 }
+
+// Without a manifest, it could tell clients the ID of no collection.
+func TestAnEngineThatRestartsInAConflictGetsItsOwnManifestBack(t *testing.T) {
+	inConflict(t, func(t *testing.T, h *history) {
+		actortest.Elapse(35 * time.Second)
+		h.Restart("n1")
+		actortest.Elapse(10 * time.Second)
+		_, ids := h.on("n1")
+		assert.Equal(t, map[string]uint32{"_default": 0, "old": 8, "own1": 0x20}, ids)
+	})
+}

@@ -151,6 +151,7 @@ func (r *round) isSilent(node string) bool {
 // it refuses a tentative manifest, or has a newer one, send stops and reports that it was rejected.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
+		r.bucket.Write(ctx, r.reminders()) // the next round repeats those that fail
 		return false, incomplete(c)
 	}
 	failed := map[string]error{}

@@ -290,6 +290,17 @@ func (n Node) isForeign(m Manifest) bool {
 		(n.Manifest.UID >= m.UID || len(n.takenIDs(m)) > 0 || slices.ContainsFunc(m.differences(n.Manifest), isEdited))
 }
 
+// reminders give the servers that have forgotten their manifest in a restart that of their own
+// copy. That drops nothing, and lets clients look up collections during a conflict.
+func (f facts) reminders() (writes []Write) {
+	for _, n := range f.servers {
+		if n.Copy != nil && n.Copy.UID > n.Manifest.UID && n.Manifest.UID <= f.record.baseline(n.Name) {
+			writes = append(writes, Write{Node: n.Name, Has: n.Manifest.UID, Manifest: *n.Copy})
+		}
+	}
+	return writes
+}
+
 // writes returns what the nodes that lack m have to be sent.
 func (f facts) writes(m Manifest) (writes []Write) {
 	for i, n := range slices.Concat(f.servers, f.joining) {
