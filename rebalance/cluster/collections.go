@@ -19,7 +19,7 @@ type Collection struct {
 
 // CollectionChange is the result of changing a scope or a collection. Since 1.1.
 type CollectionChange struct {
-	// Pending means that the change is stored, but some nodes only get it once they answer.
+	// Pending means that the change is stored, but some nodes are down, or refuse it for now.
 	Pending bool `json:"pending"`
 }
 

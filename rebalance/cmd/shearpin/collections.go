@@ -49,11 +49,14 @@ func (a *collectionArgs) describe() string {
 	return "the scope " + a.Name + " in " + a.Bucket
 }
 
-func (a *collectionArgs) announce(done string) func(*console.Console, cluster.CollectionChange) {
-	return func(screen *console.Console, change cluster.CollectionChange) {
+// collectionOutcome is empty if there was nothing to do, because an earlier change may still be pending.
+type collectionOutcome struct{ *cluster.CollectionChange }
+
+func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {
+	return func(screen *console.Console, change collectionOutcome) {
 		screen.Step(cmp.Or(a.unchanged, done+" "+a.describe()))
-		if change.Pending {
-			screen.Step("still pending on some nodes, until they answer")
+		if change.CollectionChange != nil && change.Pending {
+			screen.Step("still pending on some nodes, which are down or refuse it; see shearpin status")
 		}
 	}
 }
@@ -92,13 +95,13 @@ type collectionsCreateCommand struct {
 }
 
 func (c *collectionsCreateCommand) run(s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (cluster.CollectionChange, error) {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (collectionOutcome, error) {
 		change, err := api.CreateCollection(ctx, c.Bucket, cluster.Collection{Name: c.Name, MaxTTL: c.MaxTTL.seconds})
 		if c.mayExist(err) {
 			c.unchanged = c.describe() + " already exists"
-			err = c.compare(ctx, api, err)
+			return collectionOutcome{}, c.compare(ctx, api, err)
 		}
-		return change, err
+		return collectionOutcome{&change}, err
 	}, c.announce("created"))
 }
 
@@ -128,8 +131,9 @@ type collectionsEditCommand struct {
 }
 
 func (c *collectionsEditCommand) run(s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (cluster.CollectionChange, error) {
-		return api.EditCollection(ctx, c.Bucket, client.CollectionEdit{Name: c.Name, MaxTTL: &c.MaxTTL.seconds})
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (collectionOutcome, error) {
+		change, err := api.EditCollection(ctx, c.Bucket, client.CollectionEdit{Name: c.Name, MaxTTL: &c.MaxTTL.seconds})
+		return collectionOutcome{&change}, err
 	}, c.announce("changed"))
 }
 
@@ -141,14 +145,16 @@ type collectionsDeleteCommand struct {
 }
 
 func (c *collectionsDeleteCommand) run(s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (change cluster.CollectionChange, err error) {
-		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (collectionOutcome, error) {
+		var change cluster.CollectionChange
+		err := c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			change, err = api.DeleteCollection(ctx, c.Bucket, client.CollectionDeletion{Name: c.Name, Confirm: confirmed})
 			return err
 		})
 		if c.isGone(err) {
-			c.unchanged, err = c.describe()+" does not exist", nil
+			c.unchanged = c.describe() + " does not exist"
+			return collectionOutcome{}, nil
 		}
-		return change, err
+		return collectionOutcome{&change}, err
 	}, c.announce("deleted"))
 }

@@ -232,6 +232,16 @@ func TestIfNotExistsNamesDifferencesAndKeepsPasswords(t *testing.T) {
 	}
 }
 
+func TestARepeatedChangeOfCollectionsDoesNotClaimThatNothingIsPending(t *testing.T) {
+	p := newPlaybook(t)
+	for _, line := range []string{"collections create orders shop --if-not-exists", "collections delete orders shop --yes --if-exists"} {
+		for _, want := range []string{`{"pending": false}`, `{}`} {
+			printed, _ := p.enter(line, true)
+			assert.JSONEq(t, want, printed, line)
+		}
+	}
+}
+
 func TestIfExistsDoesNotTakeAWrongURLForAMissingObject(t *testing.T) {
 	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

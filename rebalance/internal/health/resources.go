@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -208,6 +209,9 @@ func (s statistics) usage() (u Usage, err error) {
 		all, system := number("curr_connections"), number("system_connections")
 		u.Connections.User = cluster.ConnectionPool{Open: all - min(all, system), Limit: limit}
 		u.Connections.System = cluster.ConnectionPool{Open: system, Limit: number("max_system_connections")}
+		if u.Connections.System.Limit > math.MaxInt64 { // the setting has wrapped around, so there is none
+			u.Connections.System.Limit = 0
+		}
 	}
 	if _, reported := s["curr_items"]; reported {
 		u.Active = new(number("curr_items"))

@@ -39,6 +39,13 @@ func engine(more map[string]string) bucketStats {
 	return bucketStats{"": output}
 }
 
+func TestALimitOnConnectionsThatHasWrappedAroundIsNone(t *testing.T) {
+	limits := map[string]string{"max_user_connections": "256", "max_system_connections": "18446744073709549310"}
+	u, err := ReadUsage(t.Context(), engine(limits))
+	require.NoError(t, err)
+	assert.Zero(t, u.Connections.System.Limit)
+}
+
 func TestReadUsage(t *testing.T) {
 	free := uint64(5000)
 	for name, test := range map[string]struct {
