@@ -125,6 +125,7 @@ linters:
         - initializing
         - serialize
         - serializer
+        - signaled # syscall.WaitStatus
     nakedret:
       max-func-lines: 10
     predeclared:

@@ -149,7 +149,7 @@ func (c *nodesRetireCommand) run(s streams) int {
 	}}
 	var failedOn []string       // the nodes that the last rebalance could not empty
 	steps := 3*len(c.Names) + 2 // each node takes at most three, unless other commands get in between
-	for step := 0; step < min(steps, maxRetirementSteps); step++ {
+	for step := 0; step < steps && step < maxRetirementSteps; step++ {
 		status, exit := wait.await(s)
 		if step == 0 && exit == exitComplete {
 			c.warnOfUnknownNames(status.Members, s)

@@ -139,6 +139,7 @@ func (r repetition) check(p *playbook, command string) {
 }
 
 func TestEveryChangingCommandCanBeRepeatedAndRunBesideAnother(t *testing.T) {
+	t.Parallel()
 	for command, rows := range repetitions {
 		for _, row := range rows {
 			t.Run(command, func(t *testing.T) { row.check(newPlaybook(t), command) })

@@ -157,6 +157,7 @@ func TestCreatingCollectionsMayTakeLongerThanTheTimeout(t *testing.T) {
 // withAndWithoutManager runs a test whose restores reach the manager, and one whose restores don't.
 func withAndWithoutManager(t *testing.T, test func(w *world, hasManager bool)) {
 	t.Helper()
+	t.Parallel()
 	for _, hasManager := range []bool{true, false} {
 		t.Run(fmt.Sprint("manager=", hasManager), func(t *testing.T) {
 			inWorld(t, func(w *world) {

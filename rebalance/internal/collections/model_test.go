@@ -74,7 +74,7 @@ func (w world) clone() *world {
 	return &w
 }
 
-func (w *world) check(holds bool, format string, args ...any) {
+func (w *world) checkf(holds bool, format string, args ...any) {
 	if !holds && w.violation == "" {
 		w.violation = fmt.Sprintf(format, args...)
 	}
@@ -82,7 +82,7 @@ func (w *world) check(holds bool, format string, args ...any) {
 
 func (w *world) record() Record {
 	r, err := ParseRecord(w.store)
-	w.check(err == nil, "the record is unreadable: %v", err)
+	w.checkf(err == nil, "the record is unreadable: %v", err)
 	return r
 }
 
@@ -112,12 +112,12 @@ func (w *world) Save(_ context.Context, text []byte) error {
 	before := w.record()
 	w.store = text
 	after := w.record()
-	w.check(after.UID > before.UID || after.Equal(before.Manifest), "the store went from %v to %v", before.Manifest, after.Manifest)
-	w.check(firstConflict(after.Manifest, nil) == nil, "the store has an invalid manifest: %v", after.Manifest)
+	w.checkf(after.UID > before.UID || after.Equal(before.Manifest), "the store went from %v to %v", before.Manifest, after.Manifest)
+	w.checkf(firstConflict(after.Manifest, nil) == nil, "the store has an invalid manifest: %v", after.Manifest)
 	for k := range after.Entries {
 		isOurs := !slices.ContainsFunc(w.engines[:], func(e engine) bool { return e.copy.has(k) || e.manifest.has(k) })
 		for old := range w.stored {
-			w.check(!isOurs || w.stored[k] || old.number() != k.number(), "the manager gave the ID of %v to %v", old, k)
+			w.checkf(!isOurs || w.stored[k] || old.number() != k.number(), "the manager gave the ID of %v to %v", old, k)
 		}
 	}
 	for k := range after.Entries {
@@ -160,7 +160,7 @@ func (w *world) Write(_ context.Context, writes []Write) map[string]error {
 				failed[e.name] = ErrOvertaken
 				if e.manifest.UID == write.Has {
 					failed[e.name] = &NodeRefusal{Node: e.name}
-					w.check(e.hasLostTrack(), "%s refuses %v", e.name, *m)
+					w.checkf(e.hasLostTrack(), "%s refuses %v", e.name, *m)
 				}
 			}
 			write.Has, e.successor = m.UID, m.nextUID()
@@ -173,7 +173,7 @@ func (w *world) Write(_ context.Context, writes []Write) map[string]error {
 func (w *world) send(e *engine, m Manifest, mayWinRace bool) bool {
 	dropped, accepts := e.take(m)
 	for _, k := range dropped {
-		w.check(w.mayBeGone(k) || (mayWinRace && slices.Contains(w.racedByAWriter, k)), "the manager removed %v from %s", k, e.name)
+		w.checkf(w.mayBeGone(k) || (mayWinRace && slices.Contains(w.racedByAWriter, k)), "the manager removed %v from %s", k, e.name)
 	}
 	return accepts
 }
@@ -268,8 +268,8 @@ func (w *world) finish(side int) {
 	err := Settle(context.Background(), w)
 	for try := 0; err != nil && try < 10; try++ {
 		if c := w.record().Conflict; c != nil {
-			w.check(w.mayConflict, "a needless conflict: %v", c)
-			w.check(w.drop(c[side].WithID()) == nil, "%s can't be dropped", c[side].WithID())
+			w.checkf(w.mayConflict, "a needless conflict: %v", c)
+			w.checkf(w.drop(c[side].WithID()) == nil, "%s can't be dropped", c[side].WithID())
 			err = Settle(context.Background(), w)
 		}
 		for node := range w.record().Refusals {
@@ -278,12 +278,12 @@ func (w *world) finish(side int) {
 		}
 	}
 	r := w.record()
-	w.check(err == nil && len(r.changed) == 0, "the bucket doesn't settle: %v, %s", err, w.store)
+	w.checkf(err == nil && len(r.changed) == 0, "the bucket doesn't settle: %v, %s", err, w.store)
 	for _, e := range w.engines {
-		w.check(e.manifest.Equal(r.Manifest) && e.copy.HasContentsOf(r.Manifest), "%v differs from the store's %v", e, r.Manifest)
+		w.checkf(e.manifest.Equal(r.Manifest) && e.copy.HasContentsOf(r.Manifest), "%v differs from the store's %v", e, r.Manifest)
 	}
 	for k, exists := range w.acknowledged {
-		w.check(r.has(k) == exists || (exists && w.mayBeGone(k)), "%v was acknowledged to exist: %v", k, exists)
+		w.checkf(r.has(k) == exists || (exists && w.mayBeGone(k)), "%v was acknowledged to exist: %v", k, exists)
 	}
 }
 
@@ -396,6 +396,7 @@ func created(t *testing.T, names ...string) Manifest {
 // The four sentences in the package's documentation hold after all short histories. One request may
 // be interrupted at any step, by a direct write or a change of leader.
 func TestAllShortHistoriesKeepThePromises(t *testing.T) {
+	t.Parallel()
 	agreed := created(t, "s", "s.a")
 	for name, w := range map[string]*world{
 		"a new bucket":                     worldOf(Default(0), Default(0)),

@@ -584,6 +584,7 @@ func TestStopsKeepTheRulesWithOneMoreEvent(t *testing.T) {
 
 func TestStopsKeepTheRulesWithTwoMoreEvents(t *testing.T) {
 	long.Only(t)
+	t.Parallel()
 	for i, first := range firstCalls() {
 		t.Run(first.name, func(t *testing.T) {
 			t.Parallel()

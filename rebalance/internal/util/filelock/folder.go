@@ -1,10 +1,13 @@
 package filelock
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -21,8 +24,10 @@ func InFolder(path string, work func() error) error {
 	}
 	defer dir.Close() //nolint:errcheck // it was only opened for locking
 	taken := fmt.Errorf("another command has been using the folder %s for %v", path, folderTimeout)
-	for start := time.Now(); errors.Is(Try(dir, taken), taken); time.Sleep(folderInterval) {
-		if time.Since(start) >= folderTimeout {
+	ctx, cancel := context.WithTimeout(context.Background(), folderTimeout)
+	defer cancel()
+	for errors.Is(Try(dir, taken), taken) {
+		if !timing.Sleep(ctx, folderInterval) {
 			return taken
 		}
 	}
