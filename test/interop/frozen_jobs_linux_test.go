@@ -98,6 +98,7 @@ var longJobs = []struct {
 // Whichever of our processes freezes in a long job, the engines keep running and taking writes.
 func TestAFrozenProcessHarmsNoEngine(t *testing.T) {
 	needs.That(t, *frozenFor > 0 && *engine != "", "-frozen.for and -engine")
+	t.Parallel()
 	for _, kind := range []rebalance.BucketKind{rebalance.Persistent, rebalance.Ephemeral} {
 		for _, job := range longJobs {
 			for _, who := range []string{"manager", "agent", "command"} {
