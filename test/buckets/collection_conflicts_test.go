@@ -13,26 +13,46 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// inConflict runs a test after direct writes, which the manager has yet to see, have given one ID
-// to _default.own0 on n0, and to _default.own1 on n1.
-func inConflict(t *testing.T, test func(t *testing.T, h *history)) {
+// untilNoticed is how long the manager may take to find a direct write.
+const untilNoticed = 35 * time.Second
+
+// withThreeServers runs a test with a bucket that has never had a collection.
+func withThreeServers(t *testing.T, test func(t *testing.T, h *history)) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		h := &history{exist: map[string]string{}, names: map[uint32]string{}}
-		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 2, Replicas: 1}
-		h.World = clustertest.NewWith(t, 2, 2, bucket, clustertest.LikeRealEngines(t))
-		h.create("old")
-		for i := range 2 {
-			require.NoError(t, h.Nodes[fmt.Sprint("n", i)].SetManifest("orders", fmt.Appendf(nil, `{"uid":"9","scopes":[{"name":"_default","uid":"0",
-				"collections":[{"name":"_default","uid":"0"},{"name":"old","uid":"8"},{"name":"own%d","uid":"20"}]}]}`, i)))
-		}
+		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1}
+		h.World = clustertest.NewWith(t, 3, 3, bucket, clustertest.LikeRealEngines(t))
 		test(t, h)
 	})
 }
 
+// addDirectly gives one engine a collection without telling the manager.
+func addDirectly(t *testing.T, h *history, node, name string, id uint32) {
+	t.Helper()
+	require.NoError(t, h.Nodes[node].SetManifest("orders", fmt.Appendf(nil, `{"uid":"9","scopes":[{"name":"_default","uid":"0",
+		"collections":[{"name":"_default","uid":"0"},{"name":%q,"uid":"%x"}]}]}`, name, id)))
+}
+
+// causeConflict gives one ID to _default.own0 on n0, and to _default.own1 on n1.
+func causeConflict(t *testing.T, h *history) {
+	t.Helper()
+	addDirectly(t, h, "n0", "own0", 0x20)
+	addDirectly(t, h, "n1", "own1", 0x20)
+}
+
+func stopAndFailOver(t *testing.T, h *history, node string) error {
+	t.Helper()
+	require.NoError(t, h.Nodes[node].Stop())
+	actortest.Elapse(untilNoticed)
+	_, err := h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{node}, AllowUnsafe: true})
+	return err
+}
+
 func TestNoActiveMovesIntoAConflictThatIsNew(t *testing.T) {
-	inConflict(t, func(t *testing.T, h *history) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		causeConflict(t, h)
 		before := h.Map()
-		run, err := h.Cluster.Rebalance(h.Ctx, rebalance.Request{Keep: []string{"n0"}})
+		run, err := h.Cluster.Rebalance(h.Ctx, rebalance.Request{Keep: []string{"n0", "n2"}})
 		require.NoError(t, err)
 		report, err := run.Wait(h.Ctx)
 		require.NoError(t, err)
@@ -41,28 +61,72 @@ func TestNoActiveMovesIntoAConflictThatIsNew(t *testing.T) {
 	})
 }
 
-func TestAFailoverDoesNotDropOneSideOfAConflict(t *testing.T) {
-	inConflict(t, func(t *testing.T, h *history) {
-		actortest.Elapse(35 * time.Second)
-		require.NoError(t, h.Nodes["n1"].Stop())
-		actortest.Elapse(35 * time.Second)
-		_, err := h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
-		require.ErrorContains(t, err, "would drop _default.own1@20")
-		_, err = h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}, AllowUnsafe: true})
+func TestAConflictEndsARebalanceThatIsUnderWay(t *testing.T) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		before := h.Map()
+		run, err := h.Cluster.Rebalance(h.Ctx, rebalance.Request{Keep: []string{"n0", "n2"}})
 		require.NoError(t, err)
-		h.create("next") // the conflict has ended
-		_, ids := h.on("n0")
-		assert.Contains(t, ids, "own0")
+		require.NoError(t, run.Pause(h.Ctx))
+		actortest.Elapse(time.Second)
+		causeConflict(t, h)
+		actortest.Elapse(untilNoticed)
+		require.NoError(t, run.Resume(h.Ctx))
+		report, err := run.Wait(h.Ctx)
+		require.NoError(t, err)
+		assert.ErrorContains(t, report.Err, "conflict")
+		for vb, chain := range h.Map() {
+			assert.Equal(t, before[vb].Active(), chain.Active())
+		}
+	})
+}
+
+func TestEitherSideOfAConflictCanBeKeptWhileItsNodeIsDown(t *testing.T) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		causeConflict(t, h)
+		actortest.Elapse(untilNoticed)
+		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "would drop _default.own1@20")
+		_, err := h.Cluster.DeleteCollection(h.Ctx, "orders", "_default.own0@20", rebalance.DiscardDocuments())
+		require.NoError(t, err)
+		_, err = h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
+		require.NoError(t, err)
+		actortest.Elapse(untilNoticed)
+		for _, node := range []string{"n0", "n2"} {
+			_, ids := h.on(node)
+			assert.Equal(t, map[string]uint32{"_default": 0, "own1": 0x20}, ids, node)
+		}
+	})
+}
+
+// A conflict also keeps the manager from sharing the collections that have no part in it.
+func TestAFailoverDropsNothingThatAConflictHasHeldUp(t *testing.T) {
+	for _, id := range []uint32{0x20, 0x21} {
+		t.Run(fmt.Sprintf("%x", id), func(t *testing.T) {
+			withThreeServers(t, func(t *testing.T, h *history) {
+				causeConflict(t, h)
+				addDirectly(t, h, "n2", "own2", id)
+				actortest.Elapse(untilNoticed)
+				assert.ErrorContains(t, stopAndFailOver(t, h, "n2"), "would drop _default.own2")
+			})
+		})
+	}
+}
+
+func TestANodeWithoutCollectionsOfItsOwnIsFailedOverInAConflict(t *testing.T) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		causeConflict(t, h)
+		actortest.Elapse(untilNoticed)
+		assert.NoError(t, stopAndFailOver(t, h, "n2"))
 	})
 }
 
 // Without a manifest, it could tell clients the ID of no collection.
 func TestAnEngineThatRestartsInAConflictGetsItsOwnManifestBack(t *testing.T) {
-	inConflict(t, func(t *testing.T, h *history) {
-		actortest.Elapse(35 * time.Second)
+	withThreeServers(t, func(t *testing.T, h *history) {
+		causeConflict(t, h)
+		actortest.Elapse(untilNoticed)
 		h.Restart("n1")
 		actortest.Elapse(10 * time.Second)
 		_, ids := h.on("n1")
-		assert.Equal(t, map[string]uint32{"_default": 0, "old": 8, "own1": 0x20}, ids)
+		assert.Equal(t, map[string]uint32{"_default": 0, "own1": 0x20}, ids)
 	})
 }

@@ -8,6 +8,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // Bucket is the store and the nodes of one bucket. The caller of [Settle] and [Change] must have
@@ -66,7 +68,7 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &round{facts: facts{record: record}, bucket: b, allServers: servers}
+	r := &round{facts: facts{record: record, silent: servers}, bucket: b, allServers: servers}
 	var answered []Node
 	answered, r.unread = b.Read(ctx, record)
 	if len(answered) == 0 && r.unread != nil && record.UID == 0 {
@@ -74,7 +76,7 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	}
 	for _, n := range answered {
 		if slices.Contains(servers, n.Name) {
-			r.servers = append(r.servers, n)
+			r.servers, r.silent = append(r.servers, n), lists.Exclude(r.silent, n.Name)
 		} else {
 			r.joining = append(r.joining, n)
 		}
@@ -122,9 +124,6 @@ func settle(ctx context.Context, b Bucket, undone *plan) (r *round, err error) {
 
 // save stores a record if it differs from the stored one.
 func (r *round) save(ctx context.Context, next Record) error {
-	if r.mayStillConflict(next) {
-		next.Conflict = r.record.Conflict
-	}
 	if text := next.stored(); !bytes.Equal(text, r.record.stored()) {
 		if err := r.bucket.Save(ctx, text); err != nil {
 			return err
@@ -132,18 +131,6 @@ func (r *round) save(ctx context.Context, next Record) error {
 	}
 	r.record = next
 	return nil
-}
-
-// mayStillConflict reports whether the stored conflict may only seem to have changed or ended,
-// because a server that takes part in it hasn't answered.
-func (r *round) mayStillConflict(next Record) bool {
-	c := r.record.Conflict
-	isDropped := func(v Version) bool { return next.changed[v.Key] > r.record.UID && !next.has(v.Key) }
-	return c != nil && !slices.ContainsFunc(c[:], isDropped) && slices.ContainsFunc(slices.Concat(c[0].Nodes, c[1].Nodes), r.isSilent)
-}
-
-func (r *round) isSilent(node string) bool {
-	return slices.Contains(r.allServers, node) && !slices.ContainsFunc(r.servers, func(n Node) bool { return n.Name == node })
 }
 
 // send makes the writes, and records which servers have the manifest. The first node is asked
@@ -165,7 +152,7 @@ func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejec
 	var taken []string
 	refusals := map[string]string{}
 	maps.Copy(refusals, r.record.Refusals)
-	maps.DeleteFunc(refusals, func(node, _ string) bool { return !r.isSilent(node) })
+	maps.DeleteFunc(refusals, func(node, _ string) bool { return !slices.Contains(r.silent, node) })
 	for i, n := range r.servers {
 		if failed[n.Name] == nil {
 			r.servers[i], taken = Node{Name: n.Name, Manifest: r.record.Manifest}, append(taken, n.Name)

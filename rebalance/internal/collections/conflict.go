@@ -10,11 +10,14 @@ import (
 // engines can't rename or renumber, so one has to be dropped.
 type Conflict [2]Version
 
-// Version is one side of a [Conflict].
+// Version is an entry on which the store and the servers disagree, such as one side of a
+// [Conflict].
 type Version struct {
 	Key
 
-	// Nodes are the servers that have it. It is empty if only the store does.
+	MaxTTL int64 `json:"max_ttl,omitempty"`
+	// Nodes are the servers that have it, or had it when they last answered. It is empty if only
+	// the store does.
 	Nodes []string `json:"nodes,omitempty"`
 }
 
@@ -25,10 +28,11 @@ func (c *Conflict) Error() string {
 	return fmt.Sprintf("the ID %x belongs to %s %s, but to %s %s", c[0].ID, c[0].Name, c[0].where(), c[1].Name, c[1].where())
 }
 
-// LostWithout returns the version that would lose documents if the servers in staying took over the
+// LostWithout returns an entry that would lose documents if the servers in staying took over the
 // actives of those in leaving: a copy that becomes active drops what its node's manifest lacks.
-func (c *Conflict) LostWithout(leaving, staying []string) (lost Version, exists bool) {
-	for _, v := range c {
+// There only is one during a conflict.
+func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
+	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
 		if slices.ContainsFunc(leaving, has) && slices.ContainsFunc(staying, func(node string) bool { return !has(node) }) {
 			return v, true
@@ -54,17 +58,7 @@ func (k Key) number() number { return number{k.IsScope(), k.ID} }
 
 // firstConflict returns nil if m is a valid manifest. Scopes come first, because dropping a scope
 // also resolves the conflicts of its collections.
-func firstConflict(m Manifest, servers []Node) *Conflict {
-	version := func(k Key) Version {
-		v := Version{Key: k}
-		for _, n := range servers {
-			if n.has(k) {
-				v.Nodes = append(v.Nodes, n.Name)
-			}
-		}
-		slices.Sort(v.Nodes)
-		return v
-	}
+func (f facts) firstConflict(m Manifest) *Conflict {
 	byName, byNumber := map[string]Key{}, map[number]Key{}
 	for _, k := range m.Keys() {
 		other, isTaken := byName[k.Name]
@@ -72,9 +66,42 @@ func firstConflict(m Manifest, servers []Node) *Conflict {
 			other, isTaken = byNumber[k.number()]
 		}
 		if isTaken {
-			return &Conflict{version(other), version(k)}
+			return &Conflict{{Key: other, Nodes: f.holders(other)}, {Key: k, Nodes: f.holders(k)}}
 		}
 		byName[k.Name], byNumber[k.number()] = k, k
 	}
 	return nil
+}
+
+// unshared returns the entries of m that the store or a server lacks.
+func (f facts) unshared(m Manifest) (versions []Version) {
+	for _, k := range m.Keys() {
+		if nodes := f.holders(k); !f.record.has(k) || len(nodes) < len(f.servers)+len(f.silent) {
+			versions = append(versions, Version{k, m.Entries[k].MaxTTL, nodes})
+		}
+	}
+	return versions
+}
+
+// holders returns the servers that have an entry, or had it when they last answered.
+func (f facts) holders(k Key) (nodes []string) {
+	for _, n := range f.servers {
+		if n.has(k) {
+			nodes = append(nodes, n.Name)
+		}
+	}
+	for _, node := range f.silent {
+		if f.record.wasOn(node, k) {
+			nodes = append(nodes, node)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+func (r Record) wasOn(server string, k Key) bool {
+	if i := slices.IndexFunc(r.unshared, func(v Version) bool { return v.Key == k }); i >= 0 {
+		return slices.Contains(r.unshared[i].Nodes, server)
+	}
+	return r.has(k) && r.changed[k] <= r.baseline(server)
 }

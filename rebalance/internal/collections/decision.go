@@ -27,10 +27,12 @@ func (n Node) has(k Key) bool {
 	return slices.ContainsFunc(n.manifests(), func(m Manifest) bool { return m.has(k) })
 }
 
-// facts are the input of a decision. servers and joining are the nodes that have answered.
+// facts are the input of a decision. servers and joining are the nodes that have answered, and
+// silent the servers that haven't.
 type facts struct {
 	record           Record
 	servers, joining []Node
+	silent           []string
 }
 
 // plan says what to store, and what to send once it is stored.
@@ -60,7 +62,7 @@ const maxForeignUID = math.MaxUint32 / 2
 // plans the writes after which all nodes have the result.
 func decide(f facts, edit Edit) (plan, error) {
 	merged := f.merged()
-	next := Manifest{f.nextUID(), maps.Clone(merged.Entries)}
+	next := Manifest{max(f.nextUID(), merged.nextUID()), maps.Clone(merged.Entries)}
 	if edit != nil {
 		if err := edit(&next); err != nil {
 			return plan{}, err
@@ -72,7 +74,8 @@ func decide(f facts, edit Edit) (plan, error) {
 		p.creates = p.creates || !merged.has(k)
 		p.modifies = p.modifies || (merged.has(k) && next.has(k))
 	}
-	if p.record.Conflict = firstConflict(next, f.servers); p.record.Conflict != nil {
+	if p.record.Conflict, p.record.unshared = f.firstConflict(next), nil; p.record.Conflict != nil {
+		p.record.unshared = f.unshared(next)
 		if len(edited) > 0 { // the drop is recorded, and sent once the last conflict is resolved
 			p.record.replace(f.record.withEditOf(next, edited), edited)
 		}
@@ -163,6 +166,11 @@ func (f facts) merged() Manifest {
 	slices.SortStableFunc(all, func(a, b reading) int { return cmp.Compare(a.UID, b.UID) })
 	stored := f.record.Manifest
 	merged := Manifest{stored.UID, maps.Clone(stored.Entries)}
+	for _, v := range f.record.unshared {
+		if !stored.has(v.Key) {
+			merged.Entries[v.Key] = Settings{MaxTTL: v.MaxTTL}
+		}
+	}
 	var dropped []Key
 	for _, its := range all {
 		merged.UID = max(merged.UID, its.UID)

@@ -41,9 +41,10 @@
 //  7. If the result of a merge is new, it gets a uid above all others, so every server accepts it.
 //     Each bucket is settled every 30 s, before its moves, and when an engine returns or joins.
 //  8. Writers that couldn't see each other may have given an ID to two names, or two IDs to a name.
-//     Nothing new is sent then, no active moves, and no failover may drop a version, until an
-//     operator drops one side of the [Conflict]. A server that loses its version of an ID first
-//     gets a manifest without that ID.
+//     Nothing new is sent then, no active moves, and no failover may drop an entry, until an
+//     operator drops one side of the [Conflict]. The record meanwhile has all entries that can't be
+//     shared, so they outlast their servers. A server that loses its version of an ID first gets a
+//     manifest without that ID.
 //
 // Releases before 1.2 stored no baselines, and could leave the store and the engines with different
 // manifests under one uid. The stored uid then serves as the baseline, and at that uid only

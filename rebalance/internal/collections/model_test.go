@@ -113,7 +113,7 @@ func (w *world) Save(_ context.Context, text []byte) error {
 	w.store = text
 	after := w.record()
 	w.checkf(after.UID > before.UID || after.Equal(before.Manifest), "the store went from %v to %v", before.Manifest, after.Manifest)
-	w.checkf(firstConflict(after.Manifest, nil) == nil, "the store has an invalid manifest: %v", after.Manifest)
+	w.checkf(facts{}.firstConflict(after.Manifest) == nil, "the store has an invalid manifest: %v", after.Manifest)
 	for k := range after.Entries {
 		isOurs := !slices.ContainsFunc(w.engines[:], func(e engine) bool { return e.copy.has(k) || e.manifest.has(k) })
 		for old := range w.stored {

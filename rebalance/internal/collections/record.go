@@ -21,6 +21,9 @@ type Record struct {
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil.
 	Conflict *Conflict
+	// unshared has the entries that a conflict keeps out of the manifest or off some servers. A
+	// server that falls silent thus can't take them with it.
+	unshared []Version
 	// Refusals has the reasons of the servers that refuse the manifest.
 	Refusals map[string]string
 }
@@ -76,6 +79,7 @@ type (
 		Seen     map[string]uint64 `json:"seen,omitempty"`
 		Changed  []changeJSON      `json:"changed,omitempty"`
 		Conflict *Conflict         `json:"conflict,omitempty"`
+		Unshared []Version         `json:"unshared,omitempty"`
 		Refusals map[string]string `json:"refusals,omitempty"`
 	}
 	changeJSON struct {
@@ -104,7 +108,10 @@ func ParseRecord(text []byte) (Record, error) {
 	if s == nil { // releases before 1.2 only stored the manifest
 		s = &sharingJSON{Agreed: m.UID}
 	}
-	r := Record{Manifest: m, agreed: s.Agreed, seen: s.Seen, changed: map[Key]uint64{}, Conflict: s.Conflict, Refusals: s.Refusals}
+	r := Record{
+		Manifest: m, agreed: s.Agreed, seen: s.Seen, changed: map[Key]uint64{},
+		Conflict: s.Conflict, unshared: s.Unshared, Refusals: s.Refusals,
+	}
 	for _, c := range s.Changed {
 		r.changed[c.Key] = c.UID
 	}
@@ -116,7 +123,7 @@ func (r Record) stored() []byte {
 	if r.UID == 0 && r.Conflict == nil {
 		return nil
 	}
-	s := &sharingJSON{Agreed: r.agreed, Seen: r.seen, Conflict: r.Conflict, Refusals: r.Refusals}
+	s := &sharingJSON{Agreed: r.agreed, Seen: r.seen, Conflict: r.Conflict, Unshared: r.unshared, Refusals: r.Refusals}
 	for _, k := range slices.SortedFunc(maps.Keys(r.changed), compareKeys) {
 		s.Changed = append(s.Changed, changeJSON{k, r.changed[k]})
 	}

@@ -83,8 +83,9 @@ func (f *facts) verdict() error {
 		return cluster.ErrNoNodesLeft
 	case f.held != nil:
 		return f.held
-	case f.request.AllowUnsafe:
-		return nil
+	}
+	if err := f.checkCollections(); err != nil || f.request.AllowUnsafe {
+		return err
 	}
 	if unsafe := f.unacceptedLosses(); unsafe != nil {
 		return unsafe
@@ -92,21 +93,18 @@ func (f *facts) verdict() error {
 	if len(f.serving) > 0 {
 		return &cluster.StillServing{Nodes: f.serving}
 	}
-	return f.checkCollections()
+	return nil
 }
 
-// checkCollections refuses to give up one side of a conflict of collections.
+// checkCollections refuses to drop a collection that a conflict has kept off some servers. That
+// can't be overridden: a node would end up with both versions, of which its manifest shows one.
 func (f *facts) checkCollections() error {
 	for _, doc := range f.docs {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
-		if record.Conflict == nil {
-			continue
-		}
 		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
-		if lost, exists := record.Conflict.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
-			return fmt.Errorf("a failover would drop %s of bucket %q, because %w. "+
-				"Bring the node back and resolve that as the status says, or give the collection up (--allow-unsafe)",
-				lost.WithID(), doc.Name, record.Conflict)
+		if lost, exists := record.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
+			return fmt.Errorf("a failover would drop %s of bucket %q. First resolve this conflict as the status says, "+
+				"which also works while nodes are down: %w", lost.WithID(), doc.Name, record.Conflict)
 		}
 	}
 	return nil

@@ -71,6 +71,7 @@ func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []st
 // SettleSoon is [collections.Settle] for a caller that can't wait long. If it doesn't get the turn,
 // another change has, and that settles the bucket too.
 func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
+	p.conflicts.Delete(bucket)
 	waiting, cancel := context.WithTimeout(ctx, clientReadTimeout)
 	defer cancel()
 	turn, err := p.AwaitTurn(waiting, bucket)
@@ -79,6 +80,14 @@ func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	}
 	defer turn.Done()
 	return collections.Settle(ctx, p.forClient(bucket))
+}
+
+// NewConflict returns the conflict that has been stored since [Publisher.SettleSoon] was called,
+// or nil. It doesn't block.
+func (p *Publisher) NewConflict(bucket string) *collections.Conflict {
+	found, _ := p.conflicts.Load(bucket)
+	conflict, _ := found.(*collections.Conflict)
+	return conflict
 }
 
 // Manifest returns the newest manifest of a bucket's collections.
@@ -126,8 +135,15 @@ func (m *manifests) Save(ctx context.Context, record []byte) error {
 		d.Collections = record
 		return nil
 	})
-	if err == nil {
-		m.doc = saved
+	if err != nil {
+		return err
+	}
+	m.doc = saved
+	r, err := collections.ParseRecord(record)
+	if r.Conflict == nil {
+		m.conflicts.Delete(m.bucket)
+	} else {
+		m.conflicts.Store(m.bucket, r.Conflict)
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -69,6 +70,8 @@ type Publisher struct {
 	listing listing
 	// turns has the queue of each bucket; see [Turn].
 	turns enginecmd.KeyedLock
+	// conflicts has the answers of [Publisher.NewConflict], by bucket.
+	conflicts sync.Map
 }
 
 // New returns a publisher. It does nothing until its [Publisher.Children] run.

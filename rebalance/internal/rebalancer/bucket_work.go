@@ -1,6 +1,7 @@
 package rebalancer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -145,6 +146,11 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	}
 	w.Buckets.Changed(w.name)
 	return refusal
+}
+
+// recheck refuses a move because of what has been found since it was planned.
+func (w *bucketWork) recheck(plan move.Plan) error {
+	return cmp.Or(w.recheckFindings(plan), w.recheckCollections(plan))
 }
 
 // join makes the kept nodes servers of the bucket, if the bucket may be changed.

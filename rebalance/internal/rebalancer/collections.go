@@ -5,19 +5,17 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
 )
 
 // checkCollections moves no active while the servers' collections are in conflict: a copy that
 // becomes active drops whatever its new node's manifest lacks.
 func (w *bucketWork) checkCollections(ctx context.Context) error {
-	doc, err := w.Buckets.Get(ctx, w.name)
-	if err != nil || len(doc.Collections) == 0 {
-		return err
-	}
 	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the record may be 30 s old
 		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("collections_not_shared", "err", err)
 	}
-	if doc, err = w.Buckets.Get(ctx, w.name); err != nil {
+	doc, err := w.Buckets.Look(ctx, w.name)
+	if err != nil {
 		return err
 	}
 	record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
@@ -25,8 +23,20 @@ func (w *bucketWork) checkCollections(ctx context.Context) error {
 		return nil
 	}
 	if !w.order.Kind.Automatic() {
-		return fmt.Errorf("a move could drop a collection; first resolve this conflict as the status says: %w", record.Conflict)
+		return conflictRefusal(record.Conflict)
 	}
 	w.keepActives()
 	return nil
+}
+
+// recheckCollections refuses a move because of a conflict that was found after it was planned.
+func (w *bucketWork) recheckCollections(plan move.Plan) error {
+	if conflict := w.Buckets.Publisher.NewConflict(w.name); conflict != nil && plan.Old.Active() != plan.New.Active() {
+		return conflictRefusal(conflict)
+	}
+	return nil
+}
+
+func conflictRefusal(c *collections.Conflict) error {
+	return fmt.Errorf("a move could drop a collection; first resolve this conflict as the status says: %w", c)
 }

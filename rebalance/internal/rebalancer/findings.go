@@ -45,8 +45,8 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 	return allowed, nil
 }
 
-// recheck refuses a move because of a finding that was made after it was planned.
-func (w *bucketWork) recheck(plan move.Plan) error {
+// recheckFindings refuses a move because of a finding that was made after it was planned.
+func (w *bucketWork) recheckFindings(plan move.Plan) error {
 	if w.order.Kind == KeepCopy || w.Buckets.Findings.Known(w.name, plan.VB, plan.Old).Allows(plan.Old, plan.New) {
 		return nil
 	}
