@@ -1,13 +1,10 @@
 package filelock
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -24,10 +21,12 @@ func InFolder(path string, work func() error) error {
 	}
 	defer dir.Close() //nolint:errcheck // it was only opened for locking
 	taken := fmt.Errorf("another command has been using the folder %s for %v", path, folderTimeout)
-	ctx, cancel := context.WithTimeout(context.Background(), folderTimeout)
-	defer cancel()
+	timeout, retry := time.After(folderTimeout), time.NewTicker(folderInterval)
+	defer retry.Stop()
 	for errors.Is(Try(dir, taken), taken) {
-		if !timing.Sleep(ctx, folderInterval) {
+		select {
+		case <-retry.C:
+		case <-timeout:
 			return taken
 		}
 	}
