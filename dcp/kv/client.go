@@ -71,6 +71,7 @@ type Client struct {
 	mu         sync.Mutex
 	calls      map[mcbp.Opaque]*call
 	abandoned  int
+	busySince  time.Time
 	lastAnswer time.Time
 	next       uint32
 	err        error
@@ -166,11 +167,18 @@ func (c *Client) Abandoned() int {
 	return c.abandoned
 }
 
-// Unanswered returns how many requests await their answers, whether abandoned or not. Since 1.2.
-func (c *Client) Unanswered() int {
+// WaitingSince returns since when requests have been waiting without any answer, whether abandoned
+// or not. It returns the zero time if all are answered. Since 1.2.
+func (c *Client) WaitingSince() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.calls)
+	switch {
+	case len(c.calls) == 0:
+		return time.Time{}
+	case c.lastAnswer.After(c.busySince):
+		return c.lastAnswer
+	}
+	return c.busySince
 }
 
 // HasAbandoned reports whether a call that [Client.Abandoned] counts has a request for key. Since
@@ -329,6 +337,9 @@ func (c *Client) register(call *call) error {
 	defer c.mu.Unlock()
 	if c.err != nil {
 		return c.err
+	}
+	if len(c.calls) == 0 {
+		c.busySince = time.Now()
 	}
 	call.first = c.next + 1
 	for at := call.first; at-call.first < uint32(call.open); at++ {

@@ -41,6 +41,10 @@ type distant struct {
 }
 
 func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
+	return connectOver(t, config, roundTrip)
+}
+
+func connectOver(t *testing.T, config rebalance.Config, delay time.Duration) *distant {
 	c := new(distant)
 	c.Client = connect(t, kvclient.Options{
 		Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
@@ -60,7 +64,7 @@ func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
 				case bytes.HasSuffix(sent, []byte("lost")):
 					return 90 * time.Second
 				}
-				return roundTrip
+				return delay
 			}), nil
 		},
 	})
@@ -294,6 +298,40 @@ func TestWritesDoNotUseUpTheIdleConnectionsThatWereLost(t *testing.T) {
 				})
 			}
 			writers.Wait()
+		})
+	}
+}
+
+func TestNeitherASlowLinkNorSlowCallbacksMakeConnectionsLookLost(t *testing.T) {
+	pausing := func(ctx context.Context, c *kvclient.Client, key, value string) error {
+		return c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+			<-time.After(400 * time.Millisecond)
+			_, err := node.Set(ctx, vb, key, []byte(value), 0, 0, 0)
+			return err
+		})
+	}
+	for name, load := range map[string]struct {
+		write func(context.Context, *kvclient.Client, string, string) error
+		delay time.Duration
+	}{
+		"plain":     {writes["Set"], 300 * time.Millisecond},
+		"durable":   {writes["SetDurably"], 300 * time.Millisecond},
+		"callbacks": {pausing, roundTrip},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1}, rebalance.BucketConfig{Name: "orders", VBuckets: 1})
+			t.Cleanup(func() { actortest.Elapse(time.Second) }) // for what is in transit
+			c := connectOver(t, kit.Config(), load.delay)
+			var writers sync.WaitGroup
+			for i := range 200 {
+				if i == 100 { // the client has the connections that it needs
+					c.logins.Store(0)
+				}
+				writers.Go(func() { assert.NoError(t, load.write(t.Context(), c.Client, fmt.Sprint(i), "")) })
+				actortest.Elapse(time.Duration(i%3) * 280 * time.Millisecond)
+			}
+			writers.Wait()
+			assert.Zero(t, c.logins.Load(), name)
 		})
 	}
 }

@@ -114,6 +114,27 @@ func TestAWaitingDurableWriteBlocksNoOtherRequest(t *testing.T) {
 	}
 }
 
+func TestADurableWriteOnlyHoldsUpItsOwnKeyInARepeatedBatch(t *testing.T) {
+	withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, _ *rebalance.Cluster, key func(string) string) {
+		c := connectFromAfar(t, kit.Config())
+		keys := []string{key("n2"), key("n2"), key("n2")}
+		batchOf := func(value string) []mcbp.Packet {
+			return []mcbp.Packet{setPacket(keys[0], value), setPacket(keys[1], value), setPacket(keys[2], value)}
+		}
+		_, err := c.Batch(aSecond(t), batchOf("first"))
+		require.NoError(t, err)
+		_, err = c.Batch(within(t, 5*roundTrip), batchOf("late"))
+		require.NoError(t, err)
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() { assert.Error(t, writes["SetDurably"](within(t, 2*time.Second), c.Client, keys[0], "")) })
+		synctest.Wait()
+		answers, err := c.Batch(aSecond(t), batchOf("newer"))
+		require.NoError(t, err)
+		assert.True(t, succeeded(answers[1]) && succeeded(answers[2]))
+	})
+}
+
 func TestManyWaitingDurableWritesOnlyDelayThoseForTheSameReplica(t *testing.T) {
 	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
 		var writers sync.WaitGroup

@@ -61,8 +61,8 @@ type part struct {
 	addr string
 	// key is set if it is in use, and so may have to wait.
 	key string
-	// behind is set instead if an earlier batch has left it in doubt. One request then waits for
-	// all.
+	// behind is set instead if it only has to wait for an earlier batch that is in doubt. One
+	// request then waits for all.
 	behind *turn
 	// sender spreads the vbuckets with durable writes.
 	sender int
@@ -86,8 +86,8 @@ func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
 			p.group, p.sender = m.groupOf(DurableWrite, request.VBucket, false), senders[request.VBucket]
 		}
 		if n := c.nodes[p.addr]; n != nil && n.isBusy(string(request.Key)) && !slices.Contains(reads, request.Opcode) {
-			if first := n.keys[string(request.Key)][0]; first.doubts > 0 && len(first.keys) > 1 {
-				p.behind = first
+			if queue := n.keys[string(request.Key)]; len(queue) == 1 && queue[0].doubts > 0 && len(queue[0].keys) > 1 {
+				p.behind = queue[0]
 			} else {
 				p.key = string(request.Key)
 			}

@@ -247,12 +247,13 @@ func (c *Client) connect(ctx context.Context, session *session, routed *Map, add
 // If a bucket was deleted and recreated, this may be the only sign that its keys now belong to
 // other vbuckets. The node is asked only once per connection, unless its bucket doesn't match.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
-	if known := session.checked.Load(); known != nil && *known == (checkedConnection{node, routed.identity()}) {
+	if known := session.checked.Load(); known != nil && known.node == node && known.bucket == routed.identity() {
 		return nil
 	}
 	if err := c.negotiate(ctx, node); err != nil {
 		return err
 	}
+	asked := time.Now()
 	raw, err := node.ClusterConfig(ctx)
 	if errors.As(err, new(*kv.StatusError)) || (err == nil && len(raw) == 0) {
 		// don't wrap the status, which the caller would mistake for the answer to its own request
@@ -265,7 +266,7 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	if err != nil {
 		return fmt.Errorf("%s: %w", addr, err)
 	}
-	session.checked.Store(&checkedConnection{node, own.identity()})
+	session.checked.Store(&checkedConnection{node, own.identity(), time.Since(asked)})
 	_ = c.adopt(raw, addr) // can't fail: the map has just been parsed
 	c.resolveDispute(ctx)
 	switch {

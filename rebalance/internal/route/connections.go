@@ -53,6 +53,8 @@ func (c timeoutContext) Err() error {
 type checkedConnection struct {
 	node   *kv.Client
 	bucket identity
+	// roundTrip is how long the map took.
+	roundTrip time.Duration
 }
 
 // session returns the session that a node's reads share.

@@ -84,7 +84,17 @@ func (l *lane) isSilent(period time.Duration) bool {
 // isUnused reports whether a lane's callbacks have been busy with something else for a while.
 func (l *lane) isUnused() bool {
 	checked := l.checked.Load()
-	return checked != nil && l.isSilent(stalledAfter) && checked.node.Unanswered() == 0
+	return checked != nil && l.isSilent(stalledAfter) && checked.node.WaitingSince().IsZero()
+}
+
+// isOverdue reports whether an answer is taking much longer than the link explains.
+func (l *lane) isOverdue() bool {
+	checked := l.checked.Load()
+	if checked == nil {
+		return false
+	}
+	since := checked.node.WaitingSince()
+	return !since.IsZero() && time.Since(since) >= max(stalledAfter, 4*checked.roundTrip)
 }
 
 // takesMore reports whether a busy lane may get another call.
@@ -136,7 +146,7 @@ func (n *node) choose(w *call) *lane {
 // have dropped both, and a login costs less than a write in doubt.
 func (n *node) maybeLost(l *lane, kind Kind) bool {
 	return l.calls == 0 && slices.ContainsFunc(n.lanes[kind], func(other *lane) bool {
-		return other.calls > 0 && other.since.After(l.since) && other.isSilent(stalledAfter)
+		return other.calls > 0 && other.since.After(l.since) && other.isOverdue()
 	})
 }
 
