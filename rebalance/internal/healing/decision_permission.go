@@ -215,10 +215,14 @@ func (f *facts) surveyed(n node, progress *stopProgress) error {
 		Node: n.Name, HasBegun: progress.phase.hasBegun(),
 		IsOut: slices.Contains(f.FailedOver, n.Name) || f.Expects(n.Name) || slices.Contains(f.FailbackNodes(), n.Name),
 	}
-	if unmet := conditions.Obstacles(f.Survey.Status, caller); len(unmet) > 0 && !f.Survey.At.IsZero() {
+	switch unmet := conditions.Obstacles(f.Survey.Status, caller); {
+	case len(unmet) == 0, f.Survey.At.IsZero():
+		return nil
+	case unmet[0].Condition == cluster.Balanced && unmet[0].VBuckets > 0:
+		return withWayOut(errors.New(unmet[0].Reason), rebalanceFirst)
+	default:
 		return errors.New(unmet[0].Reason)
 	}
-	return nil
 }
 
 // isOnMachineOf reports whether a member's engine or agent is on one of the hosts.
@@ -275,9 +279,10 @@ func (d *decision) refuse(n node, why error) {
 const (
 	repairFirst = "Correct that first; the status has details and advice. If another machine needs a reboot to recover, " +
 		"reboot it without asking: it still hands over what it safely can"
-	acceptOutage = "Correct that first, or reboot without asking, which may take this node's vbuckets offline"
-	letFinish    = "Let that finish, and ask again"
-	callAgain    = "If the status shows nothing wrong, ask again, and allow more time"
+	acceptOutage   = "Correct that first, or reboot without asking, which may take this node's vbuckets offline"
+	rebalanceFirst = "Rebalance the cluster, and ask again"
+	letFinish      = "Let that finish, and ask again"
+	callAgain      = "If the status shows nothing wrong, ask again, and allow more time"
 )
 
 // reasonError is a reason to refuse whose way out is not [repairFirst].

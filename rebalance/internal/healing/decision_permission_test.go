@@ -74,6 +74,16 @@ func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 	}
 }
 
+// A status has no advice for that, because it is no fault.
+func TestARefusalForLackOfBalanceAsksForARebalance(t *testing.T) {
+	f := askingCluster(handover.Permission)
+	f.Survey.Status.Buckets = []cluster.BucketStatus{{Name: "orders", Checked: origin, Map: cluster.MapSummary{Moving: 2}}}
+	f.Survey.Status.Members = []cluster.Member{{Node: cluster.Node{Name: "a"}, Membership: cluster.Active}}
+	why := f.surveyed(f.Nodes[0], &stopProgress{phase: stopWaiting})
+	require.ErrorContains(t, why, "2 vbuckets have to move")
+	assert.Contains(t, wayOutOf(why), "Rebalance")
+}
+
 func TestAnyVoterOnAnotherMachineMustBeUp(t *testing.T) {
 	for hosts, blocks := range map[string]bool{
 		"": false, "a": false, "x": false, "a b": false, "a b c": false, "-a b c": false, "x y z": false,
