@@ -99,8 +99,9 @@ func installation(t *testing.T) (folders []string) {
 	for _, found := range regexp.MustCompile(`=> (/\S+)`).FindAllSubmatch(libraries, -1) {
 		folders = append(folders, filepath.Dir(string(found[1])))
 	}
-	slices.Sort(folders)
-	return append(slices.Compact(folders), filepath.Dir(filepath.Dir(*engine)))
+	folders = append(folders, filepath.Dir(filepath.Dir(*engine)))
+	slices.Sort(folders) // a folder that is mounted later would hide the mounts inside it
+	return slices.Compact(folders)
 }
 
 // inContainers moves the engine and the agent of n2 into two containers. They share the network,
@@ -122,6 +123,13 @@ func (h *hosts) inContainers(t *testing.T) (daemon, agent *container) {
 		h: h, name: "agent-n2", args: []string{"agent", "--config", config},
 		sees: []string{dir}, writes: []string{folder, state}, memory: 64 << 20,
 	}
+	t.Cleanup(func() {
+		for _, c := range []*container{daemon, agent} {
+			if text, err := os.ReadFile(h.path(c.name + ".log")); err == nil && t.Failed() {
+				t.Logf("%s:\n%s", c.name, text)
+			}
+		}
+	})
 	return daemon, agent
 }
 
