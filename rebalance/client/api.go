@@ -375,8 +375,8 @@ type Problem struct {
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Leader is the URL of the manager that leads, if a standby knows it.
 	Leader string `json:"leader,omitempty"`
-	// Field and Value identify the invalid part of the request. This package sets Field to "path" if
-	// the manager has no such route.
+	// Field and Value identify the invalid part of the request. This package sets Field to "path"
+	// if the manager has no such route.
 	Field string `json:"field,omitempty"`
 	Value string `json:"value,omitempty"`
 }

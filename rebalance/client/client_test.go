@@ -111,16 +111,18 @@ func TestResponsesFromNonManagersAreErrors(t *testing.T) {
 }
 
 func TestAnUnknownRouteSuggestsAnUpgrade(t *testing.T) {
-	for text, want := range map[string]string{
-		"there is no GET /a b":       "there is no GET /a b; if the manager's release is older than this program's, upgrade it",
-		`bucket "b": does not exist`: `bucket "b": does not exist`,
+	const unknown, missing = "there is no GET /a b", `bucket "b": does not exist`
+	for text, want := range map[string]client.Problem{
+		unknown: {Text: unknown + "; if the manager's release is older than this program's, upgrade it", Field: "path", Value: "/a b"},
+		missing: {Text: missing},
 	} {
+		want.Code = client.CodeNotFound
 		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
 			answer(w, http.StatusNotFound, client.Refusal{Error: &client.Problem{Code: client.CodeNotFound, Text: text}})
 		})
 		var problem *client.Problem
 		require.ErrorAs(t, api.Do(t.Context(), http.MethodGet, "/a%20b?c=d", nil, nil), &problem)
-		assert.Equal(t, &client.Problem{Code: client.CodeNotFound, Text: want}, problem)
+		assert.Equal(t, &want, problem)
 	}
 }
 

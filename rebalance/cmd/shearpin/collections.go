@@ -49,14 +49,14 @@ func (a *collectionArgs) describe() string {
 	return "the scope " + a.Name + " in " + a.Bucket
 }
 
-// collectionOutcome is empty if there was nothing to do, because an earlier change may still be pending.
+// collectionOutcome is empty if there was nothing to do. An earlier change may still be pending.
 type collectionOutcome struct{ *cluster.CollectionChange }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {
 	return func(screen *console.Console, change collectionOutcome) {
 		screen.Step(cmp.Or(a.unchanged, done+" "+a.describe()))
 		if change.CollectionChange != nil && change.Pending {
-			screen.Step("still pending on some nodes, which are down or refuse it; see shearpin status")
+			screen.Step("still pending on some nodes, which are down or refuse it; the status has details")
 		}
 	}
 }
