@@ -86,7 +86,7 @@ func (f facts) unshared(m Manifest) (versions []Version) {
 // holders returns the servers that have an entry, or had it when they last answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		if n.has(k) {
+		if n.holds(k) {
 			nodes = append(nodes, n.Name)
 		}
 	}
@@ -97,6 +97,14 @@ func (f facts) holders(k Key) (nodes []string) {
 	}
 	slices.Sort(nodes)
 	return nodes
+}
+
+// holds reports whether the node's copies have an entry. They ignore a manifest that isn't newer.
+func (n Node) holds(k Key) bool {
+	if n.Copy != nil && n.Copy.UID >= n.Manifest.UID {
+		return n.Copy.has(k)
+	}
+	return n.has(k)
 }
 
 func (r Record) wasOn(server string, k Key) bool {

@@ -37,9 +37,9 @@ func (r Record) baseline(node string) uint64 {
 	return r.agreed
 }
 
-// IsOn reports whether a server has had this manifest. If so, sending it again can't drop anything
-// that the manager hasn't seen.
-func (r Record) IsOn(server string) bool { return r.baseline(server) == r.UID }
+// IsOn reports whether a server has had this manifest, and has no other version. If so, sending it
+// again can't drop anything that the manager hasn't seen.
+func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
 // NeedsCopy reports whether one of a server's active copies has to be read, given its uid. That is
 // so if we haven't checked it at that uid, or if the server has forgotten its manifest.

@@ -17,10 +17,11 @@ func TestTheStoredFormatIsKept(t *testing.T) {
 	require.NoError(t, err)
 	assert.JSONEq(t, string(text), string(r.stored()))
 	assert.Equal(t, map[uint32]int64{9: 0}, r.Limits())
-	assert.True(t, r.IsOn("n0"))
-	assert.False(t, r.IsOn("n1"))
 	assert.EqualError(t, r.Conflict, "the ID 9 belongs to _default.carts on n0, but to _default.items on n1")
 	assert.NotContains(t, string(r.Text()), "sharing")
+	r.Conflict = nil
+	assert.True(t, r.IsOn("n0"))
+	assert.False(t, r.IsOn("n1"))
 }
 
 func TestTheRecordIsBoundedWhileAServerIsDown(t *testing.T) {

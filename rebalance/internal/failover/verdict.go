@@ -103,8 +103,9 @@ func (f *facts) checkCollections() error {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
 		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
 		if lost, exists := record.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
-			return fmt.Errorf("a failover would drop %s of bucket %q. First resolve this conflict as the status says, "+
-				"which also works while nodes are down: %w", lost.WithID(), doc.Name, record.Conflict)
+			return fmt.Errorf("a failover would drop %[1]s of bucket %[2]q, because %[3]w. First resolve that as the status says, "+
+				"which also works while nodes are down. If you give up %[1]s, and another name has its ID, delete both",
+				lost.WithID(), doc.Name, record.Conflict)
 		}
 	}
 	return nil

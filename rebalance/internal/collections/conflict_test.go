@@ -1,0 +1,32 @@
+package collections
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// leftInConflict returns a world in which an older release has stored one name for an ID, while all
+// documents are under another.
+func leftInConflict(t *testing.T) *world {
+	t.Helper()
+	return worldOf(created(t, "s", "s.stored"), created(t, "s", "s.restored"))
+}
+
+func TestAVersionThatNoCopyHasDoesNotPreventAFailover(t *testing.T) {
+	w := leftInConflict(t)
+	w.restart(&w.engines[1])
+	require.Equal(t, w.record().Manifest, w.engines[1].manifest)
+	require.ErrorContains(t, Settle(t.Context(), w), "s.stored in the manager's store")
+	_, isLost := w.record().LostWithout([]string{"n1"}, []string{"n0"})
+	assert.False(t, isLost)
+}
+
+func TestAnEngineDoesNotRestartWithTheStoresSideOfAConflict(t *testing.T) {
+	w := leftInConflict(t)
+	require.ErrorIs(t, Settle(t.Context(), w), ErrIncomplete)
+	w.restart(&w.engines[1])
+	require.ErrorIs(t, Settle(t.Context(), w), ErrIncomplete)
+	assert.Equal(t, w.engines[0].manifest, w.engines[1].manifest)
+}
