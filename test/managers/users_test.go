@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -86,6 +87,42 @@ func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 	}, time.Minute, 20*time.Millisecond)
 	require.ErrorIs(t, write(shop), mcbp.StatusAuthError)
 	assert.Empty(t, c.Users().Behind)
+}
+
+// Their lists overtake each other on the way to the agent.
+func TestParallelChangesOfUsersLeaveNoNodeBehind(t *testing.T) {
+	ctx := t.Context()
+	node, err := kvnode.Start(kvnode.Options{Name: "n0", User: clustertest.Admin.User, Password: clustertest.Admin.Password})
+	require.NoError(t, err)
+	defer node.Close()
+	agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{
+		Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0", Credentials: clustertest.Admin,
+		SetUsers: func(_ context.Context, passwords, privileges []byte) error {
+			return node.SetUsers(passwords, privileges)
+		},
+	})
+	require.NoError(t, err)
+	defer agent.Close(ctx)
+	maps := store.NewMemory()
+	defer maps.Close()
+	c, err := rebalance.Open(ctx, rebalance.Config{
+		Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Credentials: clustertest.Admin, Store: maps,
+	})
+	require.NoError(t, err)
+	defer c.Close(ctx)
+	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))
+	require.NoError(t, c.AddUser(ctx, cluster.NewUser{Name: "shop", Roles: []cluster.Role{"data_writer:orders"}, Password: "the password"}))
+
+	var editors sync.WaitGroup
+	for range 4 {
+		editors.Go(func() {
+			for range 200 {
+				assert.NoError(t, c.EditUser(ctx, "shop", cluster.UserEdit{Roles: []cluster.Role{"data_reader:orders"}}))
+				assert.Empty(t, c.Users().Behind)
+			}
+		})
+	}
+	editors.Wait()
 }
 
 // The engine keeps the agent's password for that name, so the new user could not log in.

@@ -279,7 +279,13 @@ func (s *Service) deliver(ctx context.Context, node string) error {
 	}
 	peer, _ := s.Agents.Peer(node)
 	_, err := workercmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) {
-		return nil, s.Agents.SetUsers(ctx, node, *latest)
+		for { // an agent refuses a list that a newer one has overtaken
+			err := s.Agents.SetUsers(ctx, node, *latest)
+			if err == nil || ctx.Err() != nil || latest == s.latest.Load() {
+				return nil, err
+			}
+			latest = s.latest.Load()
+		}
 	})
 	s.note(node, delivery{peer.Instance, latest.Revision, err})
 	return err
