@@ -57,8 +57,13 @@ type trouble struct {
 	survey func(s *survey, machine string)
 }
 
+// problem doesn't replace that of a dead engine, which can't report anything.
 func problem(p cluster.NodeProblem) func(*node) {
-	return func(n *node) { n.Problem, n.Reason = p, string(p) }
+	return func(n *node) {
+		if n.State == cluster.NodeUp {
+			n.Problem, n.Reason = p, string(p)
+		}
+	}
 }
 
 func warning(kind cluster.WarningKind) func(*survey, string) {
