@@ -299,7 +299,10 @@ func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
 	full := c.hosts[1]
 	full.shrinkDisk()
 	full.run("! cat /dev/zero > " + filler)
-	c.write(c.documents)
+	for i := range 30 { // an engine only notices a full disk when it has to write
+		_, err := c.documents.Upsert(fmt.Sprint("unsaved", i), incompressible(10_000), &gocb.UpsertOptions{Transcoder: gocb.NewRawBinaryTranscoder()})
+		require.NoError(t, err)
+	}
 	c.awaitStatus("Make room on " + full.node())
 
 	output, err := full.try(patchingLine)
