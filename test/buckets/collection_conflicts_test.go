@@ -115,7 +115,11 @@ func TestANodeWithoutCollectionsOfItsOwnIsFailedOverInAConflict(t *testing.T) {
 	withThreeServers(t, func(t *testing.T, h *history) {
 		causeConflict(t, h)
 		actortest.Elapse(untilNoticed)
-		assert.NoError(t, stopAndFailOver(t, h, "n2"))
+		require.NoError(t, stopAndFailOver(t, h, "n2"))
+		h.Rebalance(rebalance.Request{RebuildOnly: true})
+		for _, chain := range h.Map() {
+			assert.ElementsMatch(t, []string{"n0", "n1"}, chain)
+		}
 	})
 }
 

@@ -111,5 +111,16 @@ func (r Record) wasOn(server string, k Key) bool {
 	if i := slices.IndexFunc(r.unshared, func(v Version) bool { return v.Key == k }); i >= 0 {
 		return slices.Contains(r.unshared[i].Nodes, server)
 	}
-	return r.has(k) && r.changed[k] <= r.baseline(server)
+	seen, isKnown := r.seen[server]
+	return isKnown && r.has(k) && r.changed[k] <= seen
+}
+
+// clashesWith reports whether m has another name for a stored ID, which we haven't dropped. It then
+// is no earlier manifest of ours, however low its uid: its copies have refused to follow.
+func (r Record) clashesWith(m Manifest) bool {
+	isStored := map[number]bool{}
+	for k := range r.Entries {
+		isStored[k.number()] = true
+	}
+	return slices.ContainsFunc(r.differences(m), func(k Key) bool { return !r.has(k) && isStored[k.number()] && r.changed[k] == 0 })
 }

@@ -30,3 +30,25 @@ func TestAnEngineDoesNotRestartWithTheStoresSideOfAConflict(t *testing.T) {
 	require.ErrorIs(t, Settle(t.Context(), w), ErrIncomplete)
 	assert.Equal(t, w.engines[0].manifest, w.engines[1].manifest)
 }
+
+// Copies that refuse a manifest fall behind the store, but they have missed no drop.
+func TestCopiesThatAConflictHasLeftBehindKeepTheirCollections(t *testing.T) {
+	stored, restored := created(t, "s", "s.stored"), created(t, "s", "s.restored", "s.other")
+	stored.UID = 0x44
+	w := worldOf(stored, restored)
+	w.restart(&w.engines[1])
+	require.ErrorContains(t, Settle(t.Context(), w), "s.restored on n0, n1")
+	require.NoError(t, w.drop("s.stored@9"))
+	assert.Contains(t, w.record().Refusals["n1"], "restart")
+	w.restart(&w.engines[1])
+	require.NoError(t, Settle(t.Context(), w))
+	for _, e := range w.engines {
+		assert.True(t, e.copy.HasContentsOf(restored), e.name)
+	}
+}
+
+func TestAServerThatHasNeverAnsweredIsNotSaidToHaveAVersion(t *testing.T) {
+	w := leftInConflict(t)
+	w.engines[1].isDown = true
+	assert.ErrorContains(t, Settle(t.Context(), w), "s.stored in the manager's store")
+}

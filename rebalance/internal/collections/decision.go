@@ -158,6 +158,11 @@ func (f facts) merged() Manifest {
 	var all []reading
 	for _, n := range f.servers {
 		baseline := f.record.baseline(n.Name)
+		for _, its := range n.manifests() {
+			if f.record.clashesWith(its) {
+				baseline = min(baseline, its.UID)
+			}
+		}
 		if n.Copy != nil {
 			all = append(all, reading{*n.Copy, baseline, n.Copy.UID <= max(baseline, n.Manifest.UID)})
 		}
@@ -167,7 +172,7 @@ func (f facts) merged() Manifest {
 	stored := f.record.Manifest
 	merged := Manifest{stored.UID, maps.Clone(stored.Entries)}
 	for _, v := range f.record.unshared {
-		if !stored.has(v.Key) {
+		if !stored.has(v.Key) && len(f.holders(v.Key)) > 0 {
 			merged.Entries[v.Key] = Settings{MaxTTL: v.MaxTTL}
 		}
 	}
@@ -281,13 +286,17 @@ func (n Node) takenIDs(m Manifest) (taken []Key) {
 }
 
 // toFree returns the entries that a server's first manifest must omit, so that it then accepts m.
-// If its copies have one of them, that would drop documents, so the server is left to refuse m.
 func (n Node) toFree(m Manifest) []Key {
-	taken := n.takenIDs(m)
-	if n.Copy != nil && slices.ContainsFunc(taken, n.Copy.has) {
+	if n.needsRestart(m) {
 		return nil
 	}
-	return taken
+	return n.takenIDs(m)
+}
+
+// needsRestart reports whether a server can only accept m once it has forgotten its manifest,
+// because its copies have documents under an ID that would have to be freed.
+func (n Node) needsRestart(m Manifest) bool {
+	return n.Copy != nil && slices.ContainsFunc(n.takenIDs(m), n.Copy.has)
 }
 
 // isForeign reports whether a joining node may refuse m, because its manifest is from another

@@ -49,7 +49,8 @@
 // Releases before 1.2 stored no baselines, and could leave the store and the engines with different
 // manifests under one uid. The stored uid then serves as the baseline, and at that uid only
 // creations are merged. An engine may have been restarted with the store's manifest since, so one
-// active copy on each server is read too.
+// active copy on each server is read too. If it has another name for a stored ID, it has refused
+// all later manifests, so its own uid is the baseline.
 //
 // A node that is only joining is no source of direct writes: its manifest may be another bucket's,
 // and is replaced unless a vbucket is active there.

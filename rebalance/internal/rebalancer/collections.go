@@ -22,7 +22,7 @@ func (w *bucketWork) checkCollections(ctx context.Context) error {
 	if record.Conflict == nil {
 		return nil
 	}
-	if !w.order.Kind.Automatic() {
+	if !w.order.Kind.Automatic() && !w.order.Kind.Rebuilds() {
 		return conflictRefusal(record.Conflict)
 	}
 	w.keepActives()
