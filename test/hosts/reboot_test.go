@@ -299,7 +299,8 @@ func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
 	full := c.hosts[1]
 	full.shrinkDisk()
 	full.run("! cat /dev/zero > " + filler)
-	for i := range 30 { // an engine only notices a full disk when it has to write
+	const unsaved = 30
+	for i := range unsaved { // an engine only notices a full disk when it has to write
 		_, err := c.documents.Upsert(fmt.Sprint("unsaved", i), incompressible(10_000), &gocb.UpsertOptions{Transcoder: gocb.NewRawBinaryTranscoder()})
 		require.NoError(t, err)
 	}
@@ -322,7 +323,11 @@ func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
 	t.Logf("the reboot took %v", time.Since(began).Round(time.Second))
 	c.run(commands[2])
 	c.run("shearpin wait --settled")
-	c.requireWrites()
+	c.write(c.documents)
+	for i := range unsaved {
+		_, err := c.documents.Get(fmt.Sprint("unsaved", i), nil)
+		require.NoError(t, err)
+	}
 }
 
 // requireNoLoss requires that the cluster heals by itself, and suspects no loss.

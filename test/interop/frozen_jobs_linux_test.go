@@ -97,8 +97,8 @@ var longJobs = []struct {
 
 // Whichever of our processes freezes in a long job, the engines keep running and taking writes.
 func TestAFrozenProcessHarmsNoEngine(t *testing.T) {
-	needs.That(t, *frozenFor > 0 && *engine != "", "-frozen.for and -engine")
 	t.Parallel()
+	needs.That(t, *frozenFor > 0 && *engine != "", "-frozen.for and -engine")
 	for _, kind := range []rebalance.BucketKind{rebalance.Persistent, rebalance.Ephemeral} {
 		for _, job := range longJobs {
 			for _, who := range []string{"manager", "agent", "command"} {
