@@ -21,7 +21,9 @@ func withThreeServers(t *testing.T, test func(t *testing.T, h *history)) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		h := &history{exist: map[string]string{}, names: map[uint32]string{}}
 		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1}
-		h.World = clustertest.NewWith(t, 3, 3, bucket, clustertest.LikeRealEngines(t))
+		h.World = clustertest.NewWith(t, 3, 3, bucket, clustertest.LikeRealEngines(t), func(c *rebalance.Config) {
+			c.DivergedFolder = t.TempDir()
+		})
 		test(t, h)
 	})
 }
@@ -53,6 +55,19 @@ func TestNoActiveMovesIntoAConflictThatIsNew(t *testing.T) {
 		causeConflict(t, h)
 		before := h.Map()
 		run, err := h.Cluster.Rebalance(h.Ctx, rebalance.Request{Keep: []string{"n0", "n2"}})
+		require.NoError(t, err)
+		report, err := run.Wait(h.Ctx)
+		require.NoError(t, err)
+		assert.ErrorContains(t, report.Err, "conflict")
+		assert.Equal(t, before, h.Map())
+	})
+}
+
+func TestNoReplicaIsKeptInAConflict(t *testing.T) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		causeConflict(t, h)
+		before := h.Map()
+		run, err := h.Cluster.KeepCopy(h.Ctx, "orders", rebalance.CopyChoice{Node: before[0][1], VBuckets: []uint16{0}, Confirm: true})
 		require.NoError(t, err)
 		report, err := run.Wait(h.Ctx)
 		require.NoError(t, err)

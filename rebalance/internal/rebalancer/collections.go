@@ -22,7 +22,7 @@ func (w *bucketWork) checkCollections(ctx context.Context) error {
 	if record.Conflict == nil {
 		return nil
 	}
-	if !w.order.Kind.Automatic() && !w.order.Kind.Rebuilds() {
+	if !w.order.Kind.Automatic() && w.order.Kind != RequestedRebuild {
 		return conflictRefusal(record.Conflict)
 	}
 	w.keepActives()
