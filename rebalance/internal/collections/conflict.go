@@ -1,6 +1,7 @@
 package collections
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -99,13 +100,8 @@ func (f facts) holders(k Key) (nodes []string) {
 	return nodes
 }
 
-// holds reports whether the node's copies have an entry. They ignore a manifest that isn't newer.
-func (n Node) holds(k Key) bool {
-	if n.Copy != nil && n.Copy.UID >= n.Manifest.UID {
-		return n.Copy.has(k)
-	}
-	return n.has(k)
-}
+// holds reports whether the node's copies have an entry. They may have refused its manifest.
+func (n Node) holds(k Key) bool { return cmp.Or(n.Copy, &n.Manifest).has(k) }
 
 func (r Record) wasOn(server string, k Key) bool {
 	if i := slices.IndexFunc(r.unshared, func(v Version) bool { return v.Key == k }); i >= 0 {

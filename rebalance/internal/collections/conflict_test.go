@@ -47,6 +47,20 @@ func TestCopiesThatAConflictHasLeftBehindKeepTheirCollections(t *testing.T) {
 	}
 }
 
+// The engine got an earlier manifest of the store when it restarted, and its copies refused that.
+func TestAnEngineWithRefusingCopiesHasDroppedNothingByBeingBehind(t *testing.T) {
+	earlier, stored := created(t, "s", "s.stored", "s.b"), created(t, "s", "s.stored", "s.b", "s.latest")
+	w := worldOf(stored, stored)
+	w.engines[1].manifest, w.engines[1].copy = earlier, created(t, "s", "s.restored")
+	require.ErrorContains(t, Settle(t.Context(), w), "s.stored on n0")
+	assert.Equal(t, []string{"n0"}, w.record().Conflict[1].Nodes)
+	require.NoError(t, w.drop("s.restored@9"))
+	assert.Empty(t, w.violation)
+	for _, e := range w.engines {
+		assert.True(t, e.copy.HasContentsOf(stored), e.name)
+	}
+}
+
 func TestAServerThatHasNeverAnsweredIsNotSaidToHaveAVersion(t *testing.T) {
 	w := leftInConflict(t)
 	w.engines[1].isDown = true

@@ -158,11 +158,6 @@ func (f facts) merged() Manifest {
 	var all []reading
 	for _, n := range f.servers {
 		baseline := f.record.baseline(n.Name)
-		for _, its := range n.manifests() {
-			if f.record.clashesWith(its) {
-				baseline = min(baseline, its.UID)
-			}
-		}
 		if n.Copy != nil {
 			all = append(all, reading{*n.Copy, baseline, n.Copy.UID <= max(baseline, n.Manifest.UID)})
 		}
@@ -179,6 +174,9 @@ func (f facts) merged() Manifest {
 	var dropped []Key
 	for _, its := range all {
 		merged.UID = max(merged.UID, its.UID)
+		if its.UID < its.baseline && f.record.clashesWith(its.Manifest) {
+			its.baseline, its.onlyCreates = its.UID, true
+		}
 		for _, k := range stored.differences(its.Manifest) {
 			switch {
 			case its.UID < its.baseline, f.record.changed[k] > its.baseline: // the server is behind

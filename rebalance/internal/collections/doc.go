@@ -60,7 +60,8 @@
 // Step 4 doesn't hold for a server that is more than one change behind. So a restore checks its
 // collections once more at the end, and fails if one is gone. A direct write is only found through
 // a server that took it, so it is lost if all of those are failed over first; a restore writes no
-// documents until all actives have its collections.
+// documents until all actives have its collections. Copies that have refused an older release's
+// manifests bring back what it has dropped since, because nothing tells that from a creation.
 //
 // # What engines do
 //

@@ -104,7 +104,7 @@ func (f *facts) checkCollections() error {
 		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
 		if lost, exists := record.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
 			return fmt.Errorf("a failover would drop %[1]s of bucket %[2]q, because %[3]w. First resolve that as the status says, "+
-				"which also works while nodes are down. If you give up %[1]s, and another name has its ID, delete both",
+				"which also works while nodes are down. But to give up %[1]s for another name with its ID, bring its node back first",
 				lost.WithID(), doc.Name, record.Conflict)
 		}
 	}
