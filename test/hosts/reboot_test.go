@@ -300,8 +300,9 @@ func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
 	full.shrinkDisk()
 	full.run("! cat /dev/zero > " + filler)
 	const unsaved = 30
+	binary := &gocb.UpsertOptions{Transcoder: gocb.NewRawBinaryTranscoder()}
 	for i := range unsaved { // an engine only notices a full disk when it has to write
-		_, err := c.documents.Upsert(fmt.Sprint("unsaved", i), incompressible(10_000), &gocb.UpsertOptions{Transcoder: gocb.NewRawBinaryTranscoder()})
+		_, err := c.documents.Upsert(fmt.Sprint("unsaved", i), incompressible(10_000), binary)
 		require.NoError(t, err)
 	}
 	c.awaitStatus("Make room on " + full.node())
