@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
@@ -136,6 +137,41 @@ func TestANodeWithoutCollectionsOfItsOwnIsFailedOverInAConflict(t *testing.T) {
 			assert.ElementsMatch(t, []string{"n0", "n1"}, chain)
 		}
 	})
+}
+
+// A failover that precedes the discovery leaves nodes with copies of both versions.
+func TestResolvingAConflictKeepsTheChosenVersionOnANodeThatHasBoth(t *testing.T) {
+	for kept, given := range map[string]string{"own0": "own1", "own1": "own0"} {
+		test := func(t *testing.T, h *history) {
+			failing, versions := h.Map()[0].Active(), map[string][]string{}
+			versionOn := func(node string) string { return map[bool]string{false: "own0", true: "own1"}[node == failing] }
+			for node := range h.Nodes {
+				addDirectly(t, h, node, versionOn(node), 0x20)
+			}
+			for i := range 30 {
+				key := fmt.Sprint(i)
+				_, err := sendInCollection(h.World, mcbp.OpSet, 0x20, key, "value")
+				require.NoError(t, err)
+				version := versionOn(h.Map()[h.VB(key)].Active())
+				versions[version] = append(versions[version], key)
+			}
+			actortest.Elapse(time.Second)
+			require.NoError(t, h.Nodes[failing].Stop())
+			_, err := h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{failing}, AllowUnsafe: true})
+			require.NoError(t, err)
+			_, err = h.Cluster.DeleteCollection(h.Ctx, "orders", "_default."+given+"@20", rebalance.DiscardDocuments())
+			require.NoError(t, err)
+			actortest.Elapse(untilNoticed)
+			for _, key := range versions[kept] {
+				_, err := sendInCollection(h.World, mcbp.OpGet, 0x20, key, "")
+				require.NoError(t, err, key)
+			}
+			_, err = h.Cluster.DeleteCollection(h.Ctx, "orders", "_default."+kept, rebalance.DiscardDocuments())
+			require.NoError(t, err)
+			h.create("next")
+		}
+		t.Run(kept, func(t *testing.T) { withThreeServers(t, test) })
+	}
 }
 
 // Without a manifest, it could tell clients the ID of no collection.

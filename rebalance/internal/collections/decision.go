@@ -2,6 +2,7 @@ package collections
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -52,6 +53,18 @@ type Write struct {
 	// First, if set, is sent before Manifest. It frees the IDs that the node uses for other names.
 	First    *Manifest
 	Manifest Manifest
+}
+
+// CheckFirst returns a *[NodeRefusal] if First would make one of the node's active copies drop an
+// entry that is to stay. After a failover, a node may have copies of both versions of an ID.
+func (w Write) CheckFirst(ofCopy Manifest) error {
+	for _, k := range ofCopy.Keys() {
+		if w.Manifest.has(k) && !w.First.has(k) {
+			const reason = "some of its vbuckets have %s, and others another name for that ID; copy what you need, and delete it too"
+			return &NodeRefusal{Node: w.Node, Reason: fmt.Sprintf(reason, k.WithID())}
+		}
+	}
+	return nil
 }
 
 // maxForeignUID limits how far another bucket's manifest can raise our uid: IDs are derived from

@@ -44,7 +44,7 @@
 //     Nothing new is sent then, no active moves, and no failover may drop an entry, until an
 //     operator drops one side of the [Conflict]. The record meanwhile has all entries that can't be
 //     shared, so they outlast their servers. A server that loses its version of an ID first gets a
-//     manifest without that ID.
+//     manifest without that ID, unless another of its active copies has the version that stays.
 //
 // Releases before 1.2 stored no baselines, and could leave the store and the engines with different
 // manifests under one uid. The stored uid then serves as the baseline, and at that uid only

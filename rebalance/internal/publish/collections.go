@@ -182,13 +182,7 @@ func (m *manifests) read(ctx context.Context, r collections.Record, node string)
 	if n.Manifest, copyUID, err = m.readManifest(ctx, m.bucket, node, ask); err != nil || !r.NeedsCopy(n, copyUID) {
 		return n, err
 	}
-	ofCopy, err := collections.OfCopy(*ask.Active, func(group string, each func(key, value string)) error {
-		stats, err := enginecmd.Ask(ctx, m.Send, m.Limit, node, m.bucket, enginecmd.ReadStats{Group: group})
-		for _, stat := range stats {
-			each(stat[0], stat[1])
-		}
-		return err
-	})
+	ofCopy, err := m.readCopy(ctx, node, *ask.Active)
 	switch {
 	case errors.Is(err, collections.ErrNoNames) && copyUID <= n.Manifest.UID:
 		return n, nil
@@ -199,6 +193,16 @@ func (m *manifests) read(ctx context.Context, r collections.Record, node string)
 	}
 	n.Copy = &ofCopy
 	return n, err
+}
+
+func (m *manifests) readCopy(ctx context.Context, node string, vb uint16) (collections.Manifest, error) {
+	return collections.OfCopy(vb, func(group string, each func(key, value string)) error {
+		stats, err := enginecmd.Ask(ctx, m.Send, m.Limit, node, m.bucket, enginecmd.ReadStats{Group: group})
+		for _, stat := range stats {
+			each(stat[0], stat[1])
+		}
+		return err
+	})
 }
 
 func (p *Publisher) readManifest(
@@ -229,7 +233,7 @@ func (m *manifests) Write(ctx context.Context, writes []collections.Write) map[s
 func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	log := m.log(announcerName, "bucket", m.bucket, "node", w.Node, "uid", w.Manifest.UID)
 	if w.First != nil {
-		if err := m.checkMayClear(ctx, w.Node); err != nil {
+		if err := m.checkMayClear(ctx, w); err != nil {
 			return err
 		}
 		if err := m.setManifest(ctx, m.bucket, w.Node, w.Has, *w.First); err != nil {
@@ -245,16 +249,23 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear refuses a joining node that would lose documents together with its manifest.
-func (m *manifests) checkMayClear(ctx context.Context, node string) error {
-	if slices.Contains(m.doc.Servers, node) {
-		return nil
-	}
-	copies, err := enginecmd.Ask(ctx, m.Send, m.Limit, node, m.bucket, enginecmd.ReadCopies{})
+// checkMayClear refuses a node that would lose documents to the first manifest of w.
+func (m *manifests) checkMayClear(ctx context.Context, w collections.Write) error {
+	copies, err := enginecmd.Ask(ctx, m.Send, m.Limit, w.Node, m.bucket, enginecmd.ReadCopies{})
 	for vb, info := range copies {
-		if info.State == mcbp.VBucketActive {
+		if info.State != mcbp.VBucketActive {
+			continue
+		}
+		if !slices.Contains(m.doc.Servers, w.Node) {
 			reason := fmt.Sprintf("it has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)
-			return &collections.NodeRefusal{Node: node, Reason: reason}
+			return &collections.NodeRefusal{Node: w.Node, Reason: reason}
+		}
+		ofCopy, err := m.readCopy(ctx, w.Node, vb)
+		if err != nil && !errors.Is(err, collections.ErrNoNames) {
+			return fmt.Errorf("collections of vbucket %d: %w", vb, err)
+		}
+		if err := w.CheckFirst(ofCopy); err != nil {
+			return err
 		}
 	}
 	return err
