@@ -96,17 +96,23 @@ func TestAConflictEndsARebalanceThatIsUnderWay(t *testing.T) {
 	})
 }
 
-func TestEitherSideOfAConflictCanBeKeptWhileItsNodeIsDown(t *testing.T) {
+// A real engine stops flushing if a replica gets a new name for an ID, but has missed the drop.
+func TestAnIDIsNotReusedWhileAReplicaIsDown(t *testing.T) {
 	withThreeServers(t, func(t *testing.T, h *history) {
 		causeConflict(t, h)
 		actortest.Elapse(untilNoticed)
 		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "would drop _default.own1@20")
-		_, err := h.Cluster.DeleteCollection(h.Ctx, "orders", "_default.own0@20", rebalance.DiscardDocuments())
+		change, err := h.Cluster.DeleteCollection(h.Ctx, "orders", "_default.own0@20", rebalance.DiscardDocuments())
 		require.NoError(t, err)
-		_, err = h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
-		require.NoError(t, err)
+		assert.True(t, change.Pending)
 		actortest.Elapse(untilNoticed)
-		for _, node := range []string{"n0", "n2"} {
+		for node, name := range map[string]string{"n0": "own0", "n2": "own1"} {
+			text, _ := h.Nodes[node].Manifest("orders")
+			assert.Contains(t, string(text), name)
+		}
+		h.StartAgain("n1")
+		actortest.Elapse(untilNoticed)
+		for node := range h.Nodes {
 			_, ids := h.on(node)
 			assert.Equal(t, map[string]uint32{"_default": 0, "own1": 0x20}, ids, node)
 		}

@@ -45,6 +45,7 @@
 //     operator drops one side of the [Conflict]. The record meanwhile has all entries that can't be
 //     shared, so they outlast their servers. A server that loses its version of an ID first gets a
 //     manifest without that ID, unless another of its active copies has the version that stays.
+//     Its replicas must get that drop too, before the ID is used again.
 //
 // Releases before 1.2 stored no baselines, and could leave the store and the engines with different
 // manifests under one uid. The stored uid then serves as the baseline, and at that uid only

@@ -103,8 +103,8 @@ func (f *facts) checkCollections() error {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
 		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
 		if lost, exists := record.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
-			return fmt.Errorf("a failover would drop %[1]s of bucket %[2]q, because %[3]w. First resolve that as the status says, "+
-				"which also works while nodes are down. But to give up %[1]s for another name with its ID, bring its node back first",
+			return fmt.Errorf("a failover would drop %s of bucket %q, because %w. Resolve that as the status says, "+
+				"if possible with the node back. Otherwise an ID with two names may have to be deleted under both",
 				lost.WithID(), doc.Name, record.Conflict)
 		}
 	}

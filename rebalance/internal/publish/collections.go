@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -236,10 +237,16 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 		if err := m.checkMayClear(ctx, w); err != nil {
 			return err
 		}
+		if err := m.awaitReplicas(ctx, w.Node, 0); err != nil {
+			return err
+		}
 		if err := m.setManifest(ctx, m.bucket, w.Node, w.Has, *w.First); err != nil {
 			return err
 		}
 		log.Warn("foreign_collections_replaced")
+		if err := m.awaitReplicas(ctx, w.Node, w.First.UID); err != nil {
+			return err
+		}
 		w.Has = w.First.UID
 	}
 	err := m.setManifest(ctx, m.bucket, w.Node, w.Has, w.Manifest)
@@ -269,6 +276,39 @@ func (m *manifests) checkMayClear(ctx context.Context, w collections.Write) erro
 		}
 	}
 	return err
+}
+
+// awaitReplicas waits until the replicas of a node's actives follow a uid, and fails if one doesn't
+// answer. A replica that has missed a drop only gets the creation that reuses its ID, and then its
+// engine stops flushing.
+func (m *manifests) awaitReplicas(ctx context.Context, node string, uid uint64) error {
+	for vb, chain := range m.doc.Map {
+		if chain.Active() != node {
+			continue
+		}
+		for _, replica := range chain.Members()[1:] {
+			if err := m.awaitCopy(ctx, replica, uint16(vb), uid); err != nil {
+				return fmt.Errorf("waiting for the replica of vbucket %d on %s: %w", vb, replica, err)
+			}
+		}
+	}
+	return nil
+}
+
+func (m *manifests) awaitCopy(ctx context.Context, node string, vb uint16, uid uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, m.readTimeout)
+	defer cancel()
+	for {
+		ofCopy, err := m.readCopy(ctx, node, vb)
+		switch {
+		case errors.Is(err, collections.ErrNoNames), err == nil && ofCopy.UID >= uid:
+			return nil
+		case err != nil && !errors.Is(err, collections.ErrOvertaken):
+			return err
+		case !timing.Sleep(ctx, 20*time.Millisecond):
+			return context.Cause(ctx)
+		}
+	}
 }
 
 // setManifest replaces a node's manifest, which had the uid has. Its errors are those of
