@@ -64,6 +64,9 @@
 // documents until all actives have its collections. Copies that have refused an older release's
 // manifests bring back what it has dropped since, because nothing tells that from a creation.
 //
+// The wait for replicas in step 8 misses a failed-over node and a crash before the drop is on disk,
+// and isn't repeated after a timeout. The manual says what the operator has to do then.
+//
 // # What engines do
 //
 // These tests in test/engine show on a real engine what the argument assumes:
