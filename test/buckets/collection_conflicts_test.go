@@ -101,6 +101,9 @@ func TestAnIDIsNotReusedWhileAReplicaIsDown(t *testing.T) {
 	withThreeServers(t, func(t *testing.T, h *history) {
 		causeConflict(t, h)
 		actortest.Elapse(untilNoticed)
+		status, err := h.Cluster.Status(h.Ctx)
+		require.NoError(t, err)
+		assert.Contains(t, fmt.Sprint(status.Buckets[0].Problems), "only delete a version while all nodes are up")
 		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "would drop _default.own1@20")
 		change, err := h.Cluster.DeleteCollection(h.Ctx, "orders", "_default.own0@20", rebalance.DiscardDocuments())
 		require.NoError(t, err)
