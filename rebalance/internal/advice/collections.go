@@ -1,10 +1,35 @@
 package advice
 
+// SaveConflictingCollections comes before the deletions that resolve a conflict of collections.
+func SaveConflictingCollections(bucket string) Advice {
+	return Advice{
+		"First stop the applications that use either version, and back up the documents of both",
+		command("backup create", bucket, "FOLDER"),
+	}
+}
+
 // DropConflictingCollection is for a scope or a collection that conflicts with another one. version
 // has the form NAME@ID.
 func DropConflictingCollection(bucket, version, other string) Advice {
 	return Advice{
 		"To keep " + other + ", delete " + version + " with its documents, and restart the applications that use either",
 		command("collections delete", bucket, version),
+	}
+}
+
+// DropBothCollections is for each name of an ID that servers have had under two names.
+func DropBothCollections(bucket, version string) Advice {
+	return Advice{
+		"Neither version can stay, because an engine can't safely reuse an ID. Delete " + version + " with its documents",
+		command("collections delete", bucket, version),
+	}
+}
+
+// RestoreConflictingCollection is for a collection that a backup has renamed, because the nodes
+// disagreed about it.
+func RestoreConflictingCollection(folder, bucket, collection string) Advice {
+	return Advice{
+		"Once they agree, restore what you need under a name of your choice",
+		command("backup restore", folder, bucket, "--collection", collection, "--into", "SCOPE.COLLECTION"),
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -232,6 +233,49 @@ func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T
 			text, _ := w.nodes[node].Manifest("copy")
 			assert.Contains(w, string(text), name)
 		}
+	})
+}
+
+func TestABackupInAConflictHasTheDocumentsOfAllVersions(t *testing.T) {
+	for second, saved := range map[string]string{"b:9": "conflict-9-a-b", "a:a": "conflict-9-a"} {
+		t.Run(second, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				for node, version := range map[string]string{"n0": "a:9", "n1": second, "n2": second} {
+					name, id, _ := strings.Cut(version, ":")
+					require.NoError(w, w.nodes[node].SetManifest("orders", fmt.Appendf(nil,
+						`{"uid":"1%s","scopes":[{"name":"_default","uid":"0","collections":[{"name":%q,"uid":%q}]}]}`, node[1:], name, id)))
+				}
+				written := map[uint32]int{}
+				for i := range 40 {
+					id := uint32(9 + i%2)
+					if w.send("orders", id, keyOf(i), mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8)}) == mcbp.StatusSuccess {
+						written[id]++
+					}
+				}
+				require.NotZero(w, written[9])
+				assert.Contains(w, fmt.Sprint(w.create(backup.Schedule{}).Warnings), "the backup calls it _default."+saved+".")
+				assert.Len(w, show(w.T, backup.Source{Folder: w.folder}), written[9]+written[10])
+				done := w.restore(backup.Source{Collections: []string{"_default." + saved}}, "copy", backup.Policy{Into: "shop.back"})
+				assert.EqualValues(w, written[9], done.Restored)
+			})
+		})
+	}
+}
+
+func TestABackupWaitsForADropThatIsUnderWay(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.setLayout("orders", 1, layout{"_default.a": 8})
+		w.set("orders", 8, "k", 0)
+		require.NoError(w, w.cluster.Close(w.Context()))
+		dropped := []byte(`{"uid":"2","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`)
+		require.NoError(w, w.nodes["n0"].SetManifest("orders", dropped))
+		wait := background(func() error {
+			actortest.Elapse(3 * time.Second)
+			return errors.Join(w.nodes["n1"].SetManifest("orders", dropped), w.nodes["n2"].SetManifest("orders", dropped))
+		})
+		assert.Empty(w, w.create(backup.Schedule{}).Warnings)
+		require.NoError(w, wait())
+		assert.Empty(w, show(w.T, backup.Source{Folder: w.folder}))
 	})
 }
 

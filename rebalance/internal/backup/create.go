@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
@@ -100,6 +101,10 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	}
 	made.Summary = summaryOf(c.entry)
 	made.Warnings = append(made.Warnings, b.engineWarnings(ctx)...)
+	for _, name := range c.renamed {
+		made.Warnings = append(made.Warnings, fmt.Sprintf("the nodes disagree about a collection, so the backup calls it %s. %s",
+			name, advice.RestoreConflictingCollection(folder, b.name, name)))
+	}
 	if when.Keep == 0 {
 		return made, nil
 	}
@@ -144,6 +149,8 @@ type creation struct {
 	// lossUnknown is set.
 	suspects    []uint16
 	lossUnknown bool
+	// renamed has the names that the backup gives to collections on which the nodes disagree.
+	renamed []string
 }
 
 // askForLosses records in the index which vbuckets have lost all their documents. If that is
@@ -352,17 +359,11 @@ func (c *creation) finish(ctx context.Context) error {
 	for _, v := range x.VBuckets {
 		needed = max(needed, v.Manifest)
 	}
-	err := c.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
-		newest, err := c.bucket.manifest(ctx, m)
-		if newest.Entries != nil && newest.UID >= needed {
-			x.Manifest = newest.Text()
-			return 0, nil
-		}
-		return 1, cmp.Or(err, fmt.Errorf("the nodes have manifest version %d, but the vbuckets have seen version %d", newest.UID, needed))
-	})
+	manifest, renamed, err := c.bucket.manifestToSave(ctx, needed)
 	if err != nil {
 		return fmt.Errorf("the collections manifest: %w", err)
 	}
+	x.Manifest, c.renamed = manifest.Text(), renamed
 	m, err := c.bucket.routes.Newest(ctx)
 	if err != nil {
 		return err
