@@ -51,6 +51,13 @@ func stopAndFailOver(t *testing.T, h *history, node string) error {
 	return err
 }
 
+func deleteVersion(t *testing.T, h *history, name string) rebalance.CollectionChange {
+	t.Helper()
+	change, err := h.Cluster.DeleteCollection(h.Ctx, "orders", name, rebalance.DiscardDocuments())
+	require.NoError(t, err)
+	return change
+}
+
 func TestNoActiveMovesIntoAConflictThatIsNew(t *testing.T) {
 	withThreeServers(t, func(t *testing.T, h *history) {
 		causeConflict(t, h)
@@ -97,28 +104,42 @@ func TestAConflictEndsARebalanceThatIsUnderWay(t *testing.T) {
 }
 
 // A real engine stops flushing if a replica gets a new name for an ID, but has missed the drop.
-func TestAnIDIsNotReusedWhileAReplicaIsDown(t *testing.T) {
+func TestAnIDWithTwoNamesIsNotReused(t *testing.T) {
 	withThreeServers(t, func(t *testing.T, h *history) {
 		causeConflict(t, h)
 		actortest.Elapse(untilNoticed)
+		require.NoError(t, stopAndFailOver(t, h, "n2"))
+		assert.True(t, deleteVersion(t, h, "_default.own0@20").Pending)
+		actortest.Elapse(untilNoticed)
 		status, err := h.Cluster.Status(h.Ctx)
 		require.NoError(t, err)
-		assert.Contains(t, fmt.Sprint(status.Buckets[0].Problems), "only delete a version while all nodes are up")
-		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "would drop _default.own1@20")
-		change, err := h.Cluster.DeleteCollection(h.Ctx, "orders", "_default.own0@20", rebalance.DiscardDocuments())
-		require.NoError(t, err)
-		assert.True(t, change.Pending)
-		actortest.Elapse(untilNoticed)
-		for node, name := range map[string]string{"n0": "own0", "n2": "own1"} {
+		assert.Contains(t, fmt.Sprint(status.Buckets[0].Problems), "but belonged to the deleted _default.own0 on n0")
+		for node, name := range map[string]string{"n0": "own0", "n1": "own1"} {
 			text, _ := h.Nodes[node].Manifest("orders")
 			assert.Contains(t, string(text), name)
 		}
-		h.StartAgain("n1")
-		actortest.Elapse(untilNoticed)
-		for node := range h.Nodes {
+		assert.False(t, deleteVersion(t, h, "_default.own1@20").Pending)
+		h.create("own1")
+		for _, node := range []string{"n0", "n1"} {
 			_, ids := h.on(node)
-			assert.Equal(t, map[string]uint32{"_default": 0, "own1": 0x20}, ids, node)
+			assert.Len(t, ids, 2)
+			assert.Greater(t, ids["own1"], uint32(0x20))
 		}
+	})
+}
+
+func TestADeadNodeIsFailedOverOnceItsVersionIsDeleted(t *testing.T) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		causeConflict(t, h)
+		actortest.Elapse(untilNoticed)
+		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "delete _default.own1@20 first")
+		deleteVersion(t, h, "_default.own1@20")
+		_, err := h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}, AllowUnsafe: true})
+		require.NoError(t, err)
+		actortest.Elapse(untilNoticed)
+		_, ids := h.on("n2")
+		assert.NotContains(t, ids, "own0", "its copies may have own1 under that ID")
+		assert.False(t, deleteVersion(t, h, "_default.own0@20").Pending)
 	})
 }
 
@@ -168,15 +189,13 @@ func TestResolvingAConflictKeepsTheChosenVersionOnANodeThatHasBoth(t *testing.T)
 			require.NoError(t, h.Nodes[failing].Stop())
 			_, err := h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{failing}, AllowUnsafe: true})
 			require.NoError(t, err)
-			_, err = h.Cluster.DeleteCollection(h.Ctx, "orders", "_default."+given+"@20", rebalance.DiscardDocuments())
-			require.NoError(t, err)
+			deleteVersion(t, h, "_default."+given+"@20")
 			actortest.Elapse(untilNoticed)
 			for _, key := range versions[kept] {
 				_, err := sendInCollection(h.World, mcbp.OpGet, 0x20, key, "")
 				require.NoError(t, err, key)
 			}
-			_, err = h.Cluster.DeleteCollection(h.Ctx, "orders", "_default."+kept, rebalance.DiscardDocuments())
-			require.NoError(t, err)
+			deleteVersion(t, h, "_default."+kept)
 			h.create("next")
 		}
 		t.Run(kept, func(t *testing.T) { withThreeServers(t, test) })

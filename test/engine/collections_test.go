@@ -224,6 +224,20 @@ func TestAnIDIsFreeAfterAManifestWithoutIt(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, client.has(3, id, "new"))
 }
 
+// A replica that has the old name thus gets a second creation of the ID. The flusher of 8.0 throws
+// an exception on that, and writes nothing more.
+func TestABackfillOmitsTheDropOfAnIDThatWasReused(t *testing.T) {
+	b := createRestartable(t)
+	for _, m := range []kv.Manifest{manifest(1, "orders:8"), manifest(2, ""), manifest(3, "offers:8")} {
+		require.NoError(t, b.SetManifest(t.Context(), m))
+	}
+	require.Equal(t, mcbp.StatusSuccess, b.restartWith(manifest(3, "offers:8")).put(3, orders, "k"))
+	status, next := b.stream("backfill", "")
+	require.Equal(t, mcbp.StatusSuccess, status)
+	assert.Equal(t, `3: collection begins "offers" manifest 3, scope 0, collection 8`, next())
+	assert.Equal(t, "4: 086b", next())
+}
+
 func TestUnknownKeysInAManifestAreIgnored(t *testing.T) {
 	b := createRestartable(t)
 	extended := manifest(1, "orders:8")

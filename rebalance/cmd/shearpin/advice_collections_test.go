@@ -17,10 +17,14 @@ import (
 func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
-	for name, versions := range map[string][2]string{
-		"an ID with two names": {"_default.carts@8", "_default.items@8"},
-		"a name with two IDs":  {"_default.carts@8", "_default.carts@9"},
+	for name, conflict := range map[string]struct {
+		versions [2]string
+		saved    string
+	}{
+		"an ID with two names": {[2]string{"_default.carts@8", "_default.items@8"}, "_default.conflict-8-carts-items"},
+		"a name with two IDs":  {[2]string{"_default.carts@8", "_default.carts@9"}, "_default.conflict-8-carts"},
 	} {
+		versions := conflict.versions
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := newFaultyCluster(t, 3, 3, 1)
@@ -30,7 +34,7 @@ func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 				own, id, _ := strings.Cut(strings.TrimPrefix(version, "_default."), "@")
 				entries[i] = fmt.Sprintf(`{"name":%q,"uid":%q}`, own, id)
 				require.NoError(t, c.connect(i).SetManifest(t.Context(), kv.Manifest{Text: fmt.Appendf(nil,
-					`{"uid":"2","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},%s]}]}`, entries[i])}))
+					`{"uid":"%d","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},%s]}]}`, 2+i, entries[i])}))
 			}
 			has := func(node int) string {
 				text, _ := c.nodes[node].Manifest("orders")
@@ -46,12 +50,27 @@ func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 			assert.Contains(t, has(0), entries[0])
 			assert.Contains(t, has(1), entries[1])
 
-			c.reads(text, advice.DropConflictingCollection("orders", versions[1], versions[0]))
-			c.follow(text, advice.DropConflictingCollection("orders", versions[0], versions[1]), versions[0], versions[0]+" --yes")
-			for node := range c.nodes {
-				assert.Contains(t, has(node), entries[1])
-				assert.NotContains(t, has(node), entries[0])
+			folder := t.TempDir()
+			save := advice.SaveConflictingCollections("orders")
+			c.reads(text, save)
+			warnings, err := c.run(strings.Replace(save.Command, "FOLDER", folder, 1))
+			require.NoError(t, err, warnings)
+			keepsSecond := name == "a name with two IDs"
+			if !keepsSecond {
+				for _, version := range versions {
+					c.follow(text, advice.DropBothCollections("orders", version), version, version+" --yes")
+					text, _ = c.run("shearpin status")
+				}
+			} else {
+				c.reads(text, advice.DropConflictingCollection("orders", versions[1], versions[0]))
+				c.follow(text, advice.DropConflictingCollection("orders", versions[0], versions[1]), versions[0], versions[0]+" --yes")
 			}
+			for node := range c.nodes {
+				assert.NotContains(t, has(node), entries[0])
+				assert.Equal(t, keepsSecond, strings.Contains(has(node), entries[1]))
+			}
+			c.follow(warnings, advice.RestoreConflictingCollection(folder, "orders", conflict.saved), "SCOPE.COLLECTION", "_default.back")
+			assert.Contains(t, has(2), `"back"`)
 			c.healthy()
 			c.require("shearpin collections create orders shop && shearpin rebalance --remove n2")
 			c.requireDocuments()

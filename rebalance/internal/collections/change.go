@@ -157,7 +157,7 @@ func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejec
 		if failed[n.Name] == nil {
 			r.servers[i], taken = Node{Name: n.Name, Manifest: r.record.Manifest}, append(taken, n.Name)
 		} else if refusal, ok := errors.AsType[*NodeRefusal](failed[n.Name]); ok {
-			if refusals[n.Name] = refusal.Reason; n.needsRestart(r.record.Manifest) {
+			if refusals[n.Name] = refusal.Reason; n.hasOtherNames(r.record.Manifest) {
 				refusals[n.Name] = "its engine has another name for an ID than its data files; " +
 					"restart that engine, or before version 8.0 take the node out with a rebalance"
 			}

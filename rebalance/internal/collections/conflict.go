@@ -3,12 +3,16 @@ package collections
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // Conflict is an ID with two names, or a name with two IDs. No manifest can have both versions, and
-// engines can't rename or renumber, so one has to be dropped.
+// engines can't rename or renumber, so at least one has to be dropped. Only the first may have been
+// dropped already.
 type Conflict [2]Version
 
 // Version is an entry on which the store and the servers disagree, such as one side of a
@@ -20,13 +24,25 @@ type Version struct {
 	// Nodes are the servers that have it, or had it when they last answered. It is empty if only
 	// the store does.
 	Nodes []string `json:"nodes,omitempty"`
+	// Dropped means that it only counts because its nodes can't use its ID again.
+	Dropped bool `json:"dropped,omitempty"`
 }
 
 func (c *Conflict) Error() string {
-	if c[0].Name == c[1].Name {
+	switch {
+	case c[0].Dropped:
+		return fmt.Sprintf("the ID %x belongs to %s %s, but belonged to the deleted %s %s",
+			c[0].ID, c[1].Name, c[1].where(), c[0].Name, c[0].where())
+	case c[0].Name == c[1].Name:
 		return fmt.Sprintf("%s has the ID %x %s, but %x %s", c[0].Name, c[0].ID, c[0].where(), c[1].ID, c[1].where())
 	}
 	return fmt.Sprintf("the ID %x belongs to %s %s, but to %s %s", c[0].ID, c[0].Name, c[0].where(), c[1].Name, c[1].where())
+}
+
+// CanKeep reports whether the version at index i stays if the other one is dropped. It doesn't if a
+// server has had the other under the same ID.
+func (c *Conflict) CanKeep(i int) bool {
+	return !c[i].Dropped && (c[0].number() != c[1].number() || len(c[1-i].Nodes) == 0)
 }
 
 // LostWithout returns an entry that would lose documents if the servers in staying took over the
@@ -35,7 +51,7 @@ func (c *Conflict) Error() string {
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
-		if slices.ContainsFunc(leaving, has) && slices.ContainsFunc(staying, func(node string) bool { return !has(node) }) {
+		if !v.Dropped && slices.ContainsFunc(leaving, has) && slices.ContainsFunc(staying, func(node string) bool { return !has(node) }) {
 			return v, true
 		}
 	}
@@ -57,8 +73,26 @@ type number struct {
 
 func (k Key) number() number { return number{k.IsScope(), k.ID} }
 
-// firstConflict returns nil if m is a valid manifest. Scopes come first, because dropping a scope
-// also resolves the conflicts of its collections.
+// byNumber returns an entry for each ID.
+func (m Manifest) byNumber() map[number]Key {
+	keys := map[number]Key{}
+	for _, k := range m.Keys() {
+		keys[k.number()] = k
+	}
+	return keys
+}
+
+// renamedIn returns the entries of m whose IDs have other names in next.
+func (m Manifest) renamedIn(next Manifest) []Key {
+	used := next.byNumber()
+	return slices.DeleteFunc(m.Keys(), func(k Key) bool {
+		_, isUsed := used[k.number()]
+		return next.has(k) || !isUsed
+	})
+}
+
+// firstConflict returns nil if m is a valid manifest that reuses no server's ID. Scopes come first,
+// because dropping a scope also resolves the conflicts of its collections.
 func (f facts) firstConflict(m Manifest) *Conflict {
 	byName, byNumber := map[string]Key{}, map[number]Key{}
 	for _, k := range m.Keys() {
@@ -71,17 +105,58 @@ func (f facts) firstConflict(m Manifest) *Conflict {
 		}
 		byName[k.Name], byNumber[k.number()] = k, k
 	}
+	if old := f.predecessors(m); len(old) > 0 {
+		k := byNumber[old[0].number()]
+		return &Conflict{old[0], {Key: k, Nodes: f.holders(k)}}
+	}
 	return nil
 }
 
-// unshared returns the entries of m that the store or a server lacks.
-func (f facts) unshared(m Manifest) (versions []Version) {
-	for _, k := range m.Keys() {
-		if nodes := f.holders(k); !f.record.has(k) || len(nodes) < len(f.servers)+len(f.silent) {
-			versions = append(versions, Version{k, m.Entries[k].MaxTTL, nodes})
+// predecessors returns the dropped entries whose IDs have other names in m, with the servers on
+// which m would reuse them.
+func (f facts) predecessors(m Manifest) (versions []Version) {
+	known := Manifest{Entries: map[Key]Settings{}}
+	for _, its := range f.manifests() {
+		maps.Copy(known.Entries, its.Entries)
+	}
+	for k := range f.record.changed {
+		known.Entries[k] = Settings{}
+	}
+	recorded := map[Key][]string{} // it outlasts a failover, which may leave the entry on other nodes
+	for _, v := range f.record.unshared {
+		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
+	}
+	successors := m.byNumber()
+	for _, k := range known.renamedIn(m) {
+		nodes := slices.Concat(recorded[k], f.holders(k))
+		for server, uid := range f.record.seen {
+			if at := f.record.changed[k]; at > 0 && at <= uid { // it has taken the drop
+				nodes = append(nodes, server)
+			}
+		}
+		slices.Sort(nodes)
+		if nodes = lists.Exclude(slices.Compact(nodes), f.holders(successors[k.number()])...); len(nodes) > 0 {
+			versions = append(versions, Version{Key: k, Nodes: nodes, Dropped: true})
 		}
 	}
 	return versions
+}
+
+// unshared returns the entries of m that the store or a server lacks, and its predecessors.
+func (f facts) unshared(m Manifest) (versions []Version) {
+	for _, k := range m.Keys() {
+		if nodes := f.holders(k); !f.record.has(k) || len(nodes) < len(f.servers)+len(f.silent) {
+			versions = append(versions, Version{Key: k, MaxTTL: m.Entries[k].MaxTTL, Nodes: nodes})
+		}
+	}
+	return append(versions, f.predecessors(m)...)
+}
+
+// stillExists reports whether a version in the record has been dropped neither on request nor
+// directly. After a failover, the copy that we read may only have the predecessor.
+func (f facts) stillExists(v Version) bool {
+	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
+	return !v.Dropped && (len(f.holders(v.Key)) > 0 || slices.ContainsFunc(f.record.unshared, isPredecessor))
 }
 
 // holders returns the servers that have an entry, or had it when they last answered.
@@ -114,9 +189,5 @@ func (r Record) wasOn(server string, k Key) bool {
 // clashesWith reports whether m has another name for a stored ID, which we haven't dropped. It then
 // is no earlier manifest of ours, however low its uid: its copies have refused to follow.
 func (r Record) clashesWith(m Manifest) bool {
-	isStored := map[number]bool{}
-	for k := range r.Entries {
-		isStored[k.number()] = true
-	}
-	return slices.ContainsFunc(r.differences(m), func(k Key) bool { return !r.has(k) && isStored[k.number()] && r.changed[k] == 0 })
+	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return r.changed[k] == 0 })
 }

@@ -55,10 +55,93 @@ func TestAnEngineWithRefusingCopiesHasDroppedNothingByBeingBehind(t *testing.T) 
 	require.ErrorContains(t, Settle(t.Context(), w), "s.stored on n0")
 	assert.Equal(t, []string{"n0"}, w.record().Conflict[1].Nodes)
 	require.NoError(t, w.drop("s.restored@9"))
+	require.NoError(t, w.drop("s.stored@9"))
 	assert.Empty(t, w.violation)
 	for _, e := range w.engines {
-		assert.True(t, e.copy.HasContentsOf(stored), e.name)
+		assert.Equal(t, map[uint32]string{0: "_default._default", 10: "s.b", 11: "s.latest"}, e.copy.Names(), e.name)
 	}
+}
+
+// withTwoNames returns a world in which each server has documents under its own name for one ID.
+func withTwoNames(t *testing.T) *world {
+	t.Helper()
+	w := worldOf(created(t, "s"), created(t, "s"))
+	for i, name := range []string{"s.a", "s.b"} {
+		w.writeDirectly(w.engines[i:i+1], func(m *Manifest) error { return m.Create(name, 0) })
+	}
+	require.ErrorIs(t, Settle(t.Context(), w), ErrIncomplete)
+	return w
+}
+
+func TestAnIDThatServersHadUnderTwoNamesIsNotUsedAgain(t *testing.T) {
+	for name, drop := range map[string]func(*world){
+		"dropped on request": func(w *world) { require.NoError(t, w.drop("s.a@9")) },
+		"dropped directly":   func(w *world) { w.writeDirectly(w.engines[:1], func(m *Manifest) error { return m.Drop("s.a") }) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := withTwoNames(t)
+			assert.False(t, w.record().Conflict.CanKeep(0) || w.record().Conflict.CanKeep(1))
+			drop(w)
+			for range 2 {
+				require.ErrorContains(t, Settle(t.Context(), w), "the ID 9 belongs to s.b on n1, but belonged to the deleted s.a on n0")
+			}
+			assert.Equal(t, "s.b", w.engines[1].copy.Names()[9])
+			require.NoError(t, w.drop("s.b@9"))
+			w.finish(0)
+			assert.Empty(t, w.violation)
+			assert.NotContains(t, w.record().Names(), uint32(9))
+		})
+	}
+}
+
+func TestAnIDIsNotReusedOnAServerThatDroppedItBeforeTheConflictWasKnown(t *testing.T) {
+	w := worldOf(created(t, "s"), created(t, "s"))
+	require.NoError(t, Settle(t.Context(), w))
+	w.writeDirectly(w.engines[1:], func(m *Manifest) error { return m.Create("s.b", 0) })
+	w.engines[1].isDown = true
+	w.create("s.a")
+	require.NoError(t, w.drop("s.a"))
+	w.engines[1].isDown = false
+	require.ErrorContains(t, Settle(t.Context(), w), "belonged to the deleted s.a on n0")
+	assert.Empty(t, w.violation)
+}
+
+// A failover has promoted a copy of the dropped version, and that is now the one that we read.
+func TestTheLastNameOfAnIDStaysUntilItIsDropped(t *testing.T) {
+	w := withTwoNames(t)
+	require.NoError(t, w.drop("s.a@9"))
+	w.engines[1].copy = w.engines[0].copy
+	w.restart(&w.engines[1])
+	for range 3 {
+		require.ErrorContains(t, Settle(t.Context(), w), "belongs to s.b")
+	}
+}
+
+func TestAVersionThatOnlyTheStoreHasIsDroppedAlone(t *testing.T) {
+	w := leftInConflict(t)
+	require.ErrorIs(t, Settle(t.Context(), w), ErrIncomplete)
+	c := w.record().Conflict
+	for i, v := range c {
+		assert.Equal(t, v.Name == "s.restored", c.CanKeep(i), v.Name)
+	}
+	require.NoError(t, w.drop("s.stored@9"))
+	require.NoError(t, Settle(t.Context(), w))
+	assert.Equal(t, "s.restored", w.record().Names()[9])
+}
+
+func TestAUnionKeepsEveryCollectionID(t *testing.T) {
+	ours := created(t, "s", "s.a", "t", "t.x", "_default.same", "s.own")
+	newest := created(t, "s", "s.b", "u", "u.x", "v", "w", "_default.same")
+	require.NoError(t, newest.Drop("_default._default"))
+	union, renamed := Union(newest, []Manifest{ours, ours, newest, Default(0)})
+	assert.Equal(t, map[uint32]string{
+		9: "_default.conflict-9-s-a-s-b", 11: "_default.conflict-b-t-x-u-x", 12: "_default.conflict-c-same",
+		13: "_default.conflict-d-s-own", 14: "_default.same",
+	}, union.Names())
+	assert.Len(t, renamed, 4)
+	parsed, err := Parse(union.Text())
+	require.NoError(t, err)
+	assert.Equal(t, union, parsed)
 }
 
 func TestAServerThatHasNeverAnsweredIsNotSaidToHaveAVersion(t *testing.T) {

@@ -2,7 +2,6 @@ package collections
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -28,6 +27,10 @@ func (n Node) has(k Key) bool {
 	return slices.ContainsFunc(n.manifests(), func(m Manifest) bool { return m.has(k) })
 }
 
+// isBehindItsCopy reports whether the node has forgotten its manifest in a restart. Its copies have
+// ignored any that it has got since.
+func (n Node) isBehindItsCopy() bool { return n.Copy != nil && n.Copy.UID > n.Manifest.UID }
+
 // facts are the input of a decision. servers and joining are the nodes that have answered, and
 // silent the servers that haven't.
 type facts struct {
@@ -50,21 +53,10 @@ type Write struct {
 	Node string
 	// Has is the uid of the manifest that the node had when it was read.
 	Has uint64
-	// First, if set, is sent before Manifest. It frees the IDs that the node uses for other names.
+	// First, if set, is sent before Manifest. It replaces a manifest that the node's active copies
+	// don't follow, and that Manifest can't succeed.
 	First    *Manifest
 	Manifest Manifest
-}
-
-// CheckFirst returns a *[NodeRefusal] if First would make one of the node's active copies drop an
-// entry that is to stay. After a failover, a node may have copies of both versions of an ID.
-func (w Write) CheckFirst(ofCopy Manifest) error {
-	for _, k := range ofCopy.Keys() {
-		if w.Manifest.has(k) && !w.First.has(k) {
-			const reason = "some of its vbuckets have %s, and others another name for that ID; copy what you need, and delete it too"
-			return &NodeRefusal{Node: w.Node, Reason: fmt.Sprintf(reason, k.WithID())}
-		}
-	}
-	return nil
 }
 
 // maxForeignUID limits how far another bucket's manifest can raise our uid: IDs are derived from
@@ -97,20 +89,13 @@ func decide(f facts, edit Edit) (plan, error) {
 	if uid, exists := f.existingUID(next); exists && len(edited) == 0 {
 		next.UID = uid
 	}
-	var omitted []Key
-	for _, n := range f.servers {
-		if taken := n.toFree(next); len(taken) > 0 {
-			next.UID = max(next.UID, n.highestUID()+2)
-			omitted = append(omitted, taken...)
-		}
-	}
 	for _, n := range f.joining {
 		if n.isForeign(next) && n.Manifest.UID <= maxForeignUID {
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
 	if next.UID != f.record.UID {
-		p.record.replace(next, slices.Concat(edited, omitted))
+		p.record.replace(next, edited)
 	}
 	p.writes = f.writes(next)
 	return p, nil
@@ -180,7 +165,7 @@ func (f facts) merged() Manifest {
 	stored := f.record.Manifest
 	merged := Manifest{stored.UID, maps.Clone(stored.Entries)}
 	for _, v := range f.record.unshared {
-		if !stored.has(v.Key) && len(f.holders(v.Key)) > 0 {
+		if !stored.has(v.Key) && f.stillExists(v) {
 			merged.Entries[v.Key] = Settings{MaxTTL: v.MaxTTL}
 		}
 	}
@@ -269,60 +254,26 @@ func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
 			edited.Entries[k] = next.Entries[k]
 		}
 	}
+	maps.DeleteFunc(edited.Entries, func(k Key, _ Settings) bool { return !edited.has(k.scope()) })
 	return edited
 }
 
-func (n Node) highestUID() (uid uint64) {
-	for _, m := range n.manifests() {
-		uid = max(uid, m.UID)
-	}
-	return uid
-}
-
-// takenIDs returns the entries of m whose IDs the node uses for other names, and the collections in
-// such scopes.
-func (n Node) takenIDs(m Manifest) (taken []Key) {
-	isOthers := map[number]bool{}
-	for _, its := range n.manifests() {
-		for k := range its.Entries {
-			isOthers[k.number()] = isOthers[k.number()] || !m.has(k)
-		}
-	}
-	for k := range m.Entries {
-		if isOthers[k.number()] || isOthers[k.scope().number()] {
-			taken = append(taken, k)
-		}
-	}
-	return taken
-}
-
-// toFree returns the entries that a server's first manifest must omit, so that it then accepts m.
-func (n Node) toFree(m Manifest) []Key {
-	if n.needsRestart(m) {
-		return nil
-	}
-	return n.takenIDs(m)
-}
-
-// needsRestart reports whether a server can only accept m once it has forgotten its manifest,
-// because its copies have documents under an ID that would have to be freed.
-func (n Node) needsRestart(m Manifest) bool {
-	return n.Copy != nil && slices.ContainsFunc(n.takenIDs(m), n.Copy.has)
-}
+// hasOtherNames reports whether the node's manifest has another name for an ID than m.
+func (n Node) hasOtherNames(m Manifest) bool { return len(n.Manifest.renamedIn(m)) > 0 }
 
 // isForeign reports whether a joining node may refuse m, because its manifest is from another
 // bucket or from an earlier time. Engines 7.2 also refuse a change of settings.
 func (n Node) isForeign(m Manifest) bool {
 	isEdited := func(k Key) bool { return m.has(k) && n.Manifest.has(k) }
 	return !n.Manifest.Equal(m) &&
-		(n.Manifest.UID >= m.UID || len(n.takenIDs(m)) > 0 || slices.ContainsFunc(m.differences(n.Manifest), isEdited))
+		(n.Manifest.UID >= m.UID || n.hasOtherNames(m) || slices.ContainsFunc(m.differences(n.Manifest), isEdited))
 }
 
 // reminders give the servers that have forgotten their manifest in a restart that of their own
 // copy. That drops nothing, and lets clients look up collections during a conflict.
 func (f facts) reminders() (writes []Write) {
 	for _, n := range f.servers {
-		if n.Copy != nil && n.Copy.UID > n.Manifest.UID && n.Manifest.UID <= f.record.baseline(n.Name) {
+		if n.isBehindItsCopy() && n.Manifest.UID <= f.record.baseline(n.Name) {
 			writes = append(writes, Write{Node: n.Name, Has: n.Manifest.UID, Manifest: *n.Copy})
 		}
 	}
@@ -332,14 +283,15 @@ func (f facts) reminders() (writes []Write) {
 // writes returns what the nodes that lack m have to be sent.
 func (f facts) writes(m Manifest) (writes []Write) {
 	for i, n := range slices.Concat(f.servers, f.joining) {
-		w := Write{Node: n.Name, Has: n.Manifest.UID, Manifest: m}
-		switch taken := n.toFree(m); {
-		case n.Manifest.Equal(m):
+		if n.Manifest.Equal(m) {
 			continue
+		}
+		w := Write{Node: n.Name, Has: n.Manifest.UID, Manifest: m}
+		switch {
 		case i >= len(f.servers) && n.isForeign(m) && n.Manifest.UID < m.UID:
 			w.First = new(Default(m.UID - 1))
-		case i < len(f.servers) && len(taken) > 0:
-			w.First = new(m.withEditOf(Manifest{UID: m.UID - 1}, taken))
+		case i < len(f.servers) && n.hasOtherNames(m) && n.isBehindItsCopy():
+			w.First = n.Copy
 		}
 		writes = append(writes, w)
 	}

@@ -43,9 +43,10 @@
 //  8. Writers that couldn't see each other may have given an ID to two names, or two IDs to a name.
 //     Nothing new is sent then, no active moves, and no failover may drop an entry, until an
 //     operator drops one side of the [Conflict]. The record meanwhile has all entries that can't be
-//     shared, so they outlast their servers. A server that loses its version of an ID first gets a
-//     manifest without that ID, unless another of its active copies has the version that stays.
-//     Its replicas must get that drop too, before the ID is used again.
+//     shared, so they outlast their servers.
+//  9. A server that has had an ID never gets it under another name, because some replica may have
+//     missed the drop. So if servers have had both names, the conflict lasts until both are
+//     dropped: see [facts.predecessors]. A backup can save their documents first: see [Union].
 //
 // Releases before 1.2 stored no baselines, and could leave the store and the engines with different
 // manifests under one uid. The stored uid then serves as the baseline, and at that uid only
@@ -64,8 +65,9 @@
 // documents until all actives have its collections. Copies that have refused an older release's
 // manifests bring back what it has dropped since, because nothing tells that from a creation.
 //
-// The wait for replicas in step 8 misses a failed-over node and a crash before the drop is on disk,
-// and isn't repeated after a timeout. The manual says what the operator has to do then.
+// An entry that a direct write has dropped on one server returns there with its old ID, if the
+// writer didn't know of a creation: the entry's own, or one in that scope. That is as dangerous as
+// a new name to a replica that misses the drop, but nothing shows that the server ever had it.
 //
 // # What engines do
 //
@@ -76,7 +78,8 @@
 //   - It accepts any higher uid, and drops what that omits: TestAnyHigherUIDDropsWhatItOmits. So
 //     may the manifest that comes with a bucket: TestABucketIsCreatedWithAManifest.
 //   - A new ID may be far above the uid, and an ID is free again after a manifest without it:
-//     TestAnIDIsFreeAfterAManifestWithoutIt.
+//     TestAnIDIsFreeAfterAManifestWithoutIt. But only a joining node can rely on that, because a
+//     replica may never get the drop: TestABackfillOmitsTheDropOfAnIDThatWasReused.
 //   - A copy keeps its collections over a restart, and reports them:
 //     TestACopyReportsItsCollectionsAfterARestart.
 //   - An engine ignores the record's extra key: TestUnknownKeysInAManifestAreIgnored.

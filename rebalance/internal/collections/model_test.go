@@ -18,6 +18,9 @@ type engine struct {
 	name           string
 	manifest, copy Manifest
 	isDown         bool
+	// freed are the entries that the manager has removed from the copies. A replica may still have
+	// them.
+	freed []Key
 	// successor is the uid after the one that the manager has last read or written.
 	successor uint64
 }
@@ -169,9 +172,15 @@ func (w *world) Write(_ context.Context, writes []Write) map[string]error {
 	return failed
 }
 
-// send checks that the manager only removes what it was asked to.
+// send checks that the manager only removes what it was asked to, and reuses no ID.
 func (w *world) send(e *engine, m Manifest, mayWinRace bool) bool {
+	before := e.copy
 	dropped, accepts := e.take(m)
+	for _, k := range before.differences(e.copy) {
+		isReused := slices.ContainsFunc(e.freed, func(old Key) bool { return old != k && old.number() == k.number() })
+		w.checkf(before.has(k) || !isReused, "the manager reused an ID for %v on %s", k, e.name)
+	}
+	e.freed = slices.Concat(e.freed, dropped)
 	for _, k := range dropped {
 		w.checkf(w.mayBeGone(k) || (mayWinRace && slices.Contains(w.racedByAWriter, k)), "the manager removed %v from %s", k, e.name)
 	}
@@ -269,7 +278,11 @@ func (w *world) finish(side int) {
 	for try := 0; err != nil && try < 10; try++ {
 		if c := w.record().Conflict; c != nil {
 			w.checkf(w.mayConflict, "a needless conflict: %v", c)
-			w.checkf(w.drop(c[side].WithID()) == nil, "%s can't be dropped", c[side].WithID())
+			name := c[side].WithID()
+			if c[side].Dropped {
+				name = c[1].WithID()
+			}
+			w.checkf(w.drop(name) == nil, "%s can't be dropped", name)
 			err = Settle(context.Background(), w)
 		}
 		for node := range w.record().Refusals {

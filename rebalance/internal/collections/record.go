@@ -22,7 +22,7 @@ type Record struct {
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil.
 	Conflict *Conflict
 	// unshared has the entries that a conflict keeps out of the manifest or off some servers. A
-	// server that falls silent thus can't take them with it.
+	// server that falls silent thus can't take them with it. It also has their predecessors.
 	unshared []Version
 	// Refusals has the reasons of the servers that refuse the manifest.
 	Refusals map[string]string

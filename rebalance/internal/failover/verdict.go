@@ -104,7 +104,7 @@ func (f *facts) checkCollections() error {
 		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
 		if lost, exists := record.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
 			return fmt.Errorf("a failover would drop %s of bucket %q, because %w. Resolve that as the status says, "+
-				"if possible with the node back. Otherwise an ID with two names may have to be deleted under both",
+				"if possible with the node back. Otherwise delete %[1]s first",
 				lost.WithID(), doc.Name, record.Conflict)
 		}
 	}

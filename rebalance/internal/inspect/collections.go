@@ -25,12 +25,14 @@ func collectionProblems(doc store.BucketDoc) (problems []string, ways []cluster.
 		return problems, nil
 	}
 	problems = append(problems, fmt.Sprintf("its collections are in conflict, so they can't change and no active may move: %v", c))
-	if c[0].Name != c[1].Name && len(c[0].Nodes) > 0 && len(c[1].Nodes) > 0 {
-		problems = append(problems, "only delete a version while all nodes are up and all replicas are in sync: "+
-			"an engine stops writing to disk if one of its replicas misses that")
+	ways = append(ways, cluster.Remedy(advice.SaveConflictingCollections(doc.Name)))
+	for i, v := range c {
+		switch {
+		case c.CanKeep(1 - i):
+			ways = append(ways, cluster.Remedy(advice.DropConflictingCollection(doc.Name, v.WithID(), c[1-i].WithID())))
+		case !c.CanKeep(i) && !v.Dropped:
+			ways = append(ways, cluster.Remedy(advice.DropBothCollections(doc.Name, v.WithID())))
+		}
 	}
-	return problems, []cluster.Remedy{
-		cluster.Remedy(advice.DropConflictingCollection(doc.Name, c[0].WithID(), c[1].WithID())),
-		cluster.Remedy(advice.DropConflictingCollection(doc.Name, c[1].WithID(), c[0].WithID())),
-	}
+	return problems, ways
 }

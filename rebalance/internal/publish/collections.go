@@ -15,7 +15,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -234,19 +233,13 @@ func (m *manifests) Write(ctx context.Context, writes []collections.Write) map[s
 func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	log := m.log(announcerName, "bucket", m.bucket, "node", w.Node, "uid", w.Manifest.UID)
 	if w.First != nil {
-		if err := m.checkMayClear(ctx, w); err != nil {
-			return err
-		}
-		if err := m.awaitReplicas(ctx, w.Node, 0); err != nil {
+		if err := m.checkMayClear(ctx, w.Node); err != nil {
 			return err
 		}
 		if err := m.setManifest(ctx, m.bucket, w.Node, w.Has, *w.First); err != nil {
 			return err
 		}
 		log.Warn("foreign_collections_replaced")
-		if err := m.awaitReplicas(ctx, w.Node, w.First.UID); err != nil {
-			return err
-		}
 		w.Has = w.First.UID
 	}
 	err := m.setManifest(ctx, m.bucket, w.Node, w.Has, w.Manifest)
@@ -256,59 +249,19 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear refuses a node that would lose documents to the first manifest of w.
-func (m *manifests) checkMayClear(ctx context.Context, w collections.Write) error {
-	copies, err := enginecmd.Ask(ctx, m.Send, m.Limit, w.Node, m.bucket, enginecmd.ReadCopies{})
+// checkMayClear refuses a joining node that has an active copy, which would lose its collections.
+func (m *manifests) checkMayClear(ctx context.Context, node string) error {
+	if slices.Contains(m.doc.Servers, node) {
+		return nil
+	}
+	copies, err := enginecmd.Ask(ctx, m.Send, m.Limit, node, m.bucket, enginecmd.ReadCopies{})
 	for vb, info := range copies {
-		if info.State != mcbp.VBucketActive {
-			continue
-		}
-		if !slices.Contains(m.doc.Servers, w.Node) {
+		if info.State == mcbp.VBucketActive {
 			reason := fmt.Sprintf("it has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)
-			return &collections.NodeRefusal{Node: w.Node, Reason: reason}
-		}
-		ofCopy, err := m.readCopy(ctx, w.Node, vb)
-		if err != nil && !errors.Is(err, collections.ErrNoNames) {
-			return fmt.Errorf("collections of vbucket %d: %w", vb, err)
-		}
-		if err := w.CheckFirst(ofCopy); err != nil {
-			return err
+			return &collections.NodeRefusal{Node: node, Reason: reason}
 		}
 	}
 	return err
-}
-
-// awaitReplicas waits until the replicas of a node's actives follow a uid, and fails if one doesn't
-// answer. A replica that has missed a drop only gets the creation that reuses its ID, and then its
-// engine stops flushing.
-func (m *manifests) awaitReplicas(ctx context.Context, node string, uid uint64) error {
-	for vb, chain := range m.doc.Map {
-		if chain.Active() != node {
-			continue
-		}
-		for _, replica := range chain.Members()[1:] {
-			if err := m.awaitCopy(ctx, replica, uint16(vb), uid); err != nil {
-				return fmt.Errorf("waiting for the replica of vbucket %d on %s: %w", vb, replica, err)
-			}
-		}
-	}
-	return nil
-}
-
-func (m *manifests) awaitCopy(ctx context.Context, node string, vb uint16, uid uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, m.readTimeout)
-	defer cancel()
-	for {
-		ofCopy, err := m.readCopy(ctx, node, vb)
-		switch {
-		case errors.Is(err, collections.ErrNoNames), err == nil && ofCopy.UID >= uid:
-			return nil
-		case err != nil && !errors.Is(err, collections.ErrOvertaken):
-			return err
-		case !timing.Sleep(ctx, 20*time.Millisecond):
-			return context.Cause(ctx)
-		}
-	}
 }
 
 // setManifest replaces a node's manifest, which had the uid has. Its errors are those of
