@@ -237,6 +237,7 @@ func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T
 }
 
 func TestABackupInAConflictHasTheDocumentsOfAllVersions(t *testing.T) {
+	t.Parallel()
 	for second, saved := range map[string]string{"b:9": "conflict-9-a-b", "a:a": "conflict-9-a"} {
 		t.Run(second, func(t *testing.T) {
 			inWorld(t, func(w *world) {
