@@ -132,7 +132,7 @@ func TestADeadNodeIsFailedOverOnceItsVersionIsDeleted(t *testing.T) {
 	withThreeServers(t, func(t *testing.T, h *history) {
 		causeConflict(t, h)
 		actortest.Elapse(untilNoticed)
-		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "delete _default.own1@20 first")
+		require.ErrorContains(t, stopAndFailOver(t, h, "n1"), "read what you need of _default.own1@20 from the other nodes, and delete it")
 		deleteVersion(t, h, "_default.own1@20")
 		_, err := h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}, AllowUnsafe: true})
 		require.NoError(t, err)
@@ -200,6 +200,29 @@ func TestResolvingAConflictKeepsTheChosenVersionOnANodeThatHasBoth(t *testing.T)
 		}
 		t.Run(kept, func(t *testing.T) { withThreeServers(t, test) })
 	}
+}
+
+// A restore without a manager begins at the node that has vbucket 0. Here that node then dies, and
+// the manager gives the same uid and ID to another collection.
+func TestAConflictIsFoundInTheCopiesOfAFailedOverNode(t *testing.T) {
+	withThreeServers(t, func(t *testing.T, h *history) {
+		first := h.Map()[0].Active()
+		require.NoError(t, h.Nodes[first].SetManifest("orders", []byte(`{"uid":"1","scopes":[{"name":"_default","uid":"0",
+			"collections":[{"name":"_default","uid":"0"},{"name":"restored","uid":"8"}]}]}`)))
+		actortest.Elapse(100 * time.Millisecond)
+		require.NoError(t, h.Nodes[first].Stop())
+		_, err := h.Cluster.CreateCollection(h.Ctx, "orders", rebalance.Collection{Name: "_default.created"})
+		require.NoError(t, err)
+		actortest.Elapse(untilNoticed)
+		_, err = h.Cluster.Failover(h.Ctx, rebalance.FailoverRequest{Nodes: []string{first}, AllowUnsafe: true})
+		require.NoError(t, err)
+		for range 2 {
+			actortest.Elapse(untilNoticed)
+			status, err := h.Cluster.Status(h.Ctx)
+			require.NoError(t, err)
+			assert.Regexp(t, `ID 8 belongs to _default.created on n., n., but to _default.restored on`, status.Buckets[0].Problems)
+		}
+	})
 }
 
 // Without a manifest, it could tell clients the ID of no collection.

@@ -162,7 +162,7 @@ func (f facts) stillExists(v Version) bool {
 // holders returns the servers that have an entry, or had it when they last answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		if n.holds(k) {
+		if n.holds(k) || (n.Manifest.has(k) && f.record.wasOn(n.Name, k)) { // a failover may have mixed its copies
 			nodes = append(nodes, n.Name)
 		}
 	}

@@ -42,9 +42,10 @@ func (r Record) baseline(node string) uint64 {
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
 // NeedsCopy reports whether one of a server's active copies has to be read, given its uid. That is
-// so if we haven't checked it at that uid, or if the server has forgotten its manifest.
+// so if we haven't checked it at that uid, or if the server has forgotten its manifest. It may also
+// have been promoted from a server that had other contents under our latest uid.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
-	return uid > r.seen[server.Name] || uid > server.Manifest.UID
+	return uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID
 }
 
 // confirmed returns the record after the servers in taken were found to have its manifest.

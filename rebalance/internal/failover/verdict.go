@@ -104,7 +104,7 @@ func (f *facts) checkCollections() error {
 		leaving := lists.Intersect(f.leavingNodes(doc.Name), doc.Servers)
 		if lost, exists := record.LostWithout(leaving, lists.Exclude(doc.Servers, leaving...)); exists {
 			return fmt.Errorf("a failover would drop %s of bucket %q, because %w. Resolve that as the status says, "+
-				"if possible with the node back. Otherwise delete %[1]s first",
+				"if possible with the node back. Otherwise read what you need of %[1]s from the other nodes, and delete it first",
 				lost.WithID(), doc.Name, record.Conflict)
 		}
 	}
