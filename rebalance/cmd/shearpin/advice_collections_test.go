@@ -62,6 +62,9 @@ func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 					text, _ = c.run("shearpin status")
 				}
 			} else {
+				ordinary, err := c.run("shearpin backup create orders " + t.TempDir())
+				require.NoError(t, err, ordinary)
+				c.follow(ordinary, advice.OmittedCollection("orders"), "FOLDER", t.TempDir())
 				c.reads(text, advice.DropConflictingCollection("orders", versions[1], versions[0]))
 				c.follow(text, advice.DropConflictingCollection("orders", versions[0], versions[1]), versions[0], versions[0]+" --yes")
 			}
@@ -69,7 +72,8 @@ func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 				assert.NotContains(t, has(node), entries[0])
 				assert.Equal(t, keepsSecond, strings.Contains(has(node), entries[1]))
 			}
-			c.follow(warnings, advice.RestoreConflictingCollection(folder, "orders", conflict.saved), "SCOPE.COLLECTION", "_default.back")
+			restore := advice.RestoreConflictingCollection(folder, "orders", 1, conflict.saved)
+			c.follow(warnings, restore, "SCOPE.COLLECTION", "_default.back")
 			assert.Contains(t, has(2), `"back"`)
 			c.healthy()
 			c.require("shearpin collections create orders shop && shearpin rebalance --remove n2")

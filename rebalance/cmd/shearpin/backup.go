@@ -33,8 +33,9 @@ type (
 		RestoreCluster backupRestoreClusterCommand `cmd:"" help:"Restore all buckets, the users and the settings into a cluster without documents."`
 	}
 	backupCreateCommand struct {
-		Bucket string `arg:"" help:"The bucket."`
-		Quick  bool   `help:"Check only the sizes of earlier backups' files, instead of reading them. Excludes --keep."`
+		Bucket     string `arg:"" help:"The bucket."`
+		Quick      bool   `help:"Check only the sizes of earlier backups' files, instead of reading them. Excludes --keep."`
+		InConflict bool   `help:"Save all versions of the collections that are in conflict, under new names."`
 		folderArgument
 		scheduleFlags
 		transferFlags
@@ -189,7 +190,7 @@ func (c *backupCreateCommand) run(s streams) int {
 		err := probeBucket(ctx, from)
 		if err == nil {
 			when := c.schedule()
-			when.Quick = c.Quick
+			when.Quick, when.InConflict = c.Quick, c.InConflict
 			made, err = job.CreateOne(ctx, c.Bucket, when)
 		}
 		if job.Manager != nil {

@@ -56,7 +56,7 @@ func (a *collectionArgs) announce(done string) func(*console.Console, collection
 	return func(screen *console.Console, change collectionOutcome) {
 		screen.Step(cmp.Or(a.unchanged, done+" "+a.describe()))
 		if change.CollectionChange != nil && change.Pending {
-			screen.Step("still pending on some nodes, which are down or refuse it; the status has details")
+			screen.Step("still pending, because a node is down or refuses it, or because of a conflict; the status has details")
 		}
 	}
 }

@@ -1,11 +1,18 @@
 package advice
 
+import "strconv"
+
 // SaveConflictingCollections comes before the deletions that resolve a conflict of collections.
 func SaveConflictingCollections(bucket string) Advice {
 	return Advice{
-		"First stop the applications that use either version, and back up the documents of both",
-		command("backup create", bucket, "FOLDER"),
+		"First stop the applications that use either version, and back up the documents of both to a new folder",
+		command("backup create", bucket, "FOLDER", "--in-conflict"),
 	}
+}
+
+// OmittedCollection is for a backup without a collection that only some nodes have.
+func OmittedCollection(bucket string) Advice {
+	return Advice{"If nobody has deleted it, save it to a new folder", SaveConflictingCollections(bucket).Command}
 }
 
 // DropConflictingCollection is for a scope or a collection that conflicts with another one. version
@@ -25,11 +32,11 @@ func DropBothCollections(bucket, version string) Advice {
 	}
 }
 
-// RestoreConflictingCollection is for a collection that a backup has renamed, because the nodes
-// disagreed about it.
-func RestoreConflictingCollection(folder, bucket, collection string) Advice {
+// RestoreConflictingCollection is for a collection that a backup has renamed because of a conflict.
+func RestoreConflictingCollection(folder, bucket string, backup int, collection string) Advice {
 	return Advice{
-		"Once they agree, restore what you need under a name of your choice",
-		command("backup restore", folder, bucket, "--collection", collection, "--into", "SCOPE.COLLECTION"),
+		"Once that is resolved, restore what you need under a name of your choice",
+		command("backup restore", folder, bucket, "--backup", strconv.Itoa(backup),
+			"--collection", collection, "--into", "SCOPE.COLLECTION"),
 	}
 }

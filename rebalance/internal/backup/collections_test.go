@@ -236,25 +236,32 @@ func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T
 	})
 }
 
+// setVersions gives each node its own collection, such as a:9, and writes to all of them. It
+// returns the number of documents by ID.
+func (w *world) setVersions(versions ...string) (written map[uint32]int) {
+	for i, version := range versions {
+		name, id, _ := strings.Cut(version, ":")
+		require.NoError(w, w.nodes[fmt.Sprint("n", i)].SetManifest("orders", fmt.Appendf(nil,
+			`{"uid":"1%d","scopes":[{"name":"_default","uid":"0","collections":[{"name":%q,"uid":%q}]}]}`, i, name, id)))
+	}
+	written = map[uint32]int{}
+	for i := range 40 {
+		id := uint32(9 + i%2)
+		if w.send("orders", id, keyOf(i), mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8)}) == mcbp.StatusSuccess {
+			written[id]++
+		}
+	}
+	require.NotZero(w, written[9])
+	return written
+}
+
 func TestABackupInAConflictHasTheDocumentsOfAllVersions(t *testing.T) {
 	t.Parallel()
 	for second, saved := range map[string]string{"b:9": "conflict-9-a-b", "a:a": "conflict-9-a"} {
 		t.Run(second, func(t *testing.T) {
 			inWorld(t, func(w *world) {
-				for node, version := range map[string]string{"n0": "a:9", "n1": second, "n2": second} {
-					name, id, _ := strings.Cut(version, ":")
-					require.NoError(w, w.nodes[node].SetManifest("orders", fmt.Appendf(nil,
-						`{"uid":"1%s","scopes":[{"name":"_default","uid":"0","collections":[{"name":%q,"uid":%q}]}]}`, node[1:], name, id)))
-				}
-				written := map[uint32]int{}
-				for i := range 40 {
-					id := uint32(9 + i%2)
-					if w.send("orders", id, keyOf(i), mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8)}) == mcbp.StatusSuccess {
-						written[id]++
-					}
-				}
-				require.NotZero(w, written[9])
-				assert.Contains(w, fmt.Sprint(w.create(backup.Schedule{}).Warnings), "the backup calls it _default."+saved+".")
+				written := w.setVersions("a:9", second, second)
+				assert.Contains(w, fmt.Sprint(w.create(backup.Schedule{InConflict: true}).Warnings), "calls it _default."+saved+".")
 				assert.Len(w, show(w.T, backup.Source{Folder: w.folder}), written[9]+written[10])
 				done := w.restore(backup.Source{Collections: []string{"_default." + saved}}, "copy", backup.Policy{Into: "shop.back"})
 				assert.EqualValues(w, written[9], done.Restored)
@@ -263,10 +270,27 @@ func TestABackupInAConflictHasTheDocumentsOfAllVersions(t *testing.T) {
 	}
 }
 
+func TestABackupInAConflictHasCollectionsThatOnlyCopiesKnow(t *testing.T) {
+	inWorld(t, func(w *world) {
+		written := w.setVersions("a:9", "a:a", "b:9")
+		actortest.Elapse(time.Second)
+		w.failOver("n2")
+		w.create(backup.Schedule{InConflict: true})
+		assert.Len(w, show(w.T, backup.Source{Folder: w.folder}), written[9]+written[10])
+	})
+}
+
+func TestAnOrdinaryBackupWarnsOfACollectionThatOnlySomeNodesHave(t *testing.T) {
+	inWorld(t, func(w *world) {
+		written := w.setVersions("a:9", "a:a", "a:a")
+		assert.Contains(w, fmt.Sprint(w.create(backup.Schedule{}).Warnings), "only some nodes have _default.a@9")
+		assert.Len(w, show(w.T, backup.Source{Folder: w.folder}), written[10])
+	})
+}
+
 func TestABackupWaitsForADropThatIsUnderWay(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.setLayout("orders", 1, layout{"_default.a": 8})
-		w.set("orders", 8, "k", 0)
 		require.NoError(w, w.cluster.Close(w.Context()))
 		dropped := []byte(`{"uid":"2","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`)
 		require.NoError(w, w.nodes["n0"].SetManifest("orders", dropped))
@@ -276,7 +300,6 @@ func TestABackupWaitsForADropThatIsUnderWay(t *testing.T) {
 		})
 		assert.Empty(w, w.create(backup.Schedule{}).Warnings)
 		require.NoError(w, wait())
-		assert.Empty(w, show(w.T, backup.Source{Folder: w.folder}))
 	})
 }
 

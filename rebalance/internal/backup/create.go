@@ -13,7 +13,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
@@ -35,6 +34,9 @@ type Schedule struct {
 	// Quick only checks the sizes of earlier backups' files, so that the time for an increment
 	// doesn't grow with the bucket. It excludes Keep, which must know what is intact.
 	Quick bool
+	// InConflict saves the collections of all vbuckets, and renames those that contradict each
+	// other. The user must be allowed to read statistics.
+	InConflict bool
 	// Emptied returns the vbuckets that have lost all their documents in the bucket identified by
 	// uuid, until the loss is acknowledged. The backups that contain those documents are kept too.
 	// If known is false, any recreated vbucket may have suffered such a loss. A nil function means
@@ -84,7 +86,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, err
 	}
 	defer release()
-	c := &creation{bucket: b}
+	c := &creation{bucket: b, inConflict: when.InConflict}
 	if err = c.begin(ctx, folder, when, started, &made, progress); err != nil {
 		return made, err
 	}
@@ -100,11 +102,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
 	}
 	made.Summary = summaryOf(c.entry)
-	made.Warnings = append(made.Warnings, b.engineWarnings(ctx)...)
-	for _, name := range c.renamed {
-		made.Warnings = append(made.Warnings, fmt.Sprintf("the nodes disagree about a collection, so the backup calls it %s. %s",
-			name, advice.RestoreConflictingCollection(folder, b.name, name)))
-	}
+	made.Warnings = slices.Concat(made.Warnings, c.warnings, b.engineWarnings(ctx))
 	if when.Keep == 0 {
 		return made, nil
 	}
@@ -141,6 +139,9 @@ type creation struct {
 	// followsMoves continues streams even on another copy of an ephemeral bucket. The positions
 	// keep their old map, so that the next reading starts over.
 	followsMoves bool
+	// inConflict is from the [Schedule], and warnings are about the collections.
+	inConflict bool
+	warnings   []string
 	// mu guards the index's vbuckets and the field saved.
 	mu sync.Mutex
 	entry
@@ -149,8 +150,6 @@ type creation struct {
 	// lossUnknown is set.
 	suspects    []uint16
 	lossUnknown bool
-	// renamed has the names that the backup gives to collections on which the nodes disagree.
-	renamed []string
 }
 
 // askForLosses records in the index which vbuckets have lost all their documents. If that is
@@ -351,19 +350,18 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	return err
 }
 
-// finish adds the manifest, and completes the backup. The manifest must include every collection
-// that a stream has mentioned, or their documents would count as dropped; an engine that has just
-// been restarted has an empty manifest.
+// finish adds the manifest, and completes the backup.
 func (c *creation) finish(ctx context.Context) error {
-	x, needed := *c.index, uint64(0)
-	for _, v := range x.VBuckets {
-		needed = max(needed, v.Manifest)
+	choose := c.manifestOfNodes
+	if c.inConflict {
+		choose = c.manifestOfCopies
 	}
-	manifest, renamed, err := c.bucket.manifestToSave(ctx, needed)
+	manifest, warnings, err := choose(ctx)
 	if err != nil {
 		return fmt.Errorf("the collections manifest: %w", err)
 	}
-	x.Manifest, c.renamed = manifest.Text(), renamed
+	x := *c.index
+	x.Manifest, c.warnings = manifest.Text(), warnings
 	m, err := c.bucket.routes.Newest(ctx)
 	if err != nil {
 		return err

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -33,8 +32,11 @@ type nodeManifest struct {
 	addr string
 }
 
-// readManifests returns the manifests of the [actives]. err is set if any of them doesn't answer.
-func (b *bucket) readManifests(ctx context.Context, m *route.Map) (all []nodeManifest, err error) {
+// manifests returns the manifests of the [actives]. err is set if any of them doesn't answer. There
+// are none if two nodes use the same id for different collections. After such a conflict, all nodes
+// must answer.
+func (b *bucket) manifests(ctx context.Context, m *route.Map) (all []nodeManifest, err error) {
+	seen := map[uint32]string{}
 	for _, addr := range actives(m) {
 		var answer kv.Manifest
 		silent := b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
@@ -49,64 +51,23 @@ func (b *bucket) readManifests(ctx context.Context, m *route.Map) (all []nodeMan
 		if malformed != nil {
 			return nil, permanentError{malformed}
 		}
-		all = append(all, nodeManifest{its, addr})
-	}
-	if all == nil && err == nil {
-		err = errors.New("no vbucket has an active")
-	}
-	return all, err
-}
-
-// manifests is [bucket.readManifests] for a restore. There are none if two nodes use the same id
-// for different collections. After such a conflict, all nodes must answer.
-func (b *bucket) manifests(ctx context.Context, m *route.Map) (all []nodeManifest, err error) {
-	all, err = b.readManifests(ctx, m)
-	seen := map[uint32]string{}
-	for _, its := range all {
 		for id, name := range its.Names() {
 			if seen[id] = cmp.Or(seen[id], name); seen[id] != name {
 				b.disputed.Store(true)
 				return nil, fmt.Errorf("the nodes disagree on whether collection %#x is %s or %s", id, seen[id], name)
 			}
 		}
+		all = append(all, nodeManifest{its, addr})
 	}
 	if err == nil {
 		b.disputed.Store(false)
 	} else if b.disputed.Load() {
 		return nil, err
 	}
+	if all == nil && err == nil {
+		err = errors.New("no vbucket has an active")
+	}
 	return all, err
-}
-
-// untilNodesAgree is how long a backup waits for a drop to reach all nodes.
-const untilNodesAgree = 10 * time.Second
-
-// manifestToSave returns the manifest for a backup, whose uid is at least needed. That is the
-// newest one, unless a node keeps a collection that this lacks. Then it is their
-// [collections.Union], so that those documents don't count as dropped.
-func (b *bucket) manifestToSave(ctx context.Context, needed uint64) (saved collections.Manifest, renamed []string, err error) {
-	var acceptAt time.Time
-	err = b.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
-		all, silent := b.readManifests(ctx, m)
-		var each []collections.Manifest
-		for _, its := range all {
-			each = append(each, its.Manifest)
-		}
-		if saved, renamed = collections.Union(newestOf(all), each); len(renamed) > 0 && acceptAt.IsZero() {
-			acceptAt = time.Now().Add(min(untilNodesAgree, b.timeout/2))
-		}
-		switch {
-		case saved.Entries == nil, saved.UID < needed:
-			behind := fmt.Errorf("the nodes have manifest version %d, but the vbuckets have seen version %d", saved.UID, needed)
-			return 1, cmp.Or(silent, behind)
-		case len(renamed) > 0 && time.Now().Before(acceptAt):
-			return 1, errors.New("the nodes disagree")
-		case !acceptAt.IsZero() && silent != nil: // silence isn't agreement
-			return 1, silent
-		}
-		return 0, nil
-	})
-	return saved, renamed, err
 }
 
 // manifest returns the newest of [bucket.manifests]. Its Entries are nil if there is none.

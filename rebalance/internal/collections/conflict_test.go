@@ -1,6 +1,7 @@
 package collections
 
 import (
+	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -129,19 +130,18 @@ func TestAVersionThatOnlyTheStoreHasIsDroppedAlone(t *testing.T) {
 	assert.Equal(t, "s.restored", w.record().Names()[9])
 }
 
-func TestAUnionKeepsEveryCollectionID(t *testing.T) {
-	ours := created(t, "s", "s.a", "t", "t.x", "_default.same", "s.own")
-	newest := created(t, "s", "s.b", "u", "u.x", "v", "w", "_default.same")
-	require.NoError(t, newest.Drop("_default._default"))
-	union, renamed := Union(newest, []Manifest{ours, ours, newest, Default(0)})
+func TestRenamingKeepsEveryCollectionID(t *testing.T) {
+	m := created(t, "s", "s.a", "t", "t.x", "_default.same", "s.own")
+	maps.Copy(m.Entries, created(t, "s", "s.b", "u", "u.x", "v", "w", "_default.same").Entries)
+	valid, names := m.Renamed()
 	assert.Equal(t, map[uint32]string{
-		9: "_default.conflict-9-s-a-s-b", 11: "_default.conflict-b-t-x-u-x", 12: "_default.conflict-c-same",
-		13: "_default.conflict-d-s-own", 14: "_default.same",
-	}, union.Names())
-	assert.Len(t, renamed, 4)
-	parsed, err := Parse(union.Text())
+		0: "_default._default", 9: "_default.conflict-9-s-a-s-b", 11: "_default.conflict-b-t-x-u-x",
+		12: "_default.conflict-c-same", 13: "s.own", 14: "_default.conflict-e-same",
+	}, valid.Names())
+	assert.Len(t, names, 4)
+	parsed, err := Parse(valid.Text())
 	require.NoError(t, err)
-	assert.Equal(t, union, parsed)
+	assert.Equal(t, valid, parsed)
 }
 
 func TestAServerThatHasNeverAnsweredIsNotSaidToHaveAVersion(t *testing.T) {

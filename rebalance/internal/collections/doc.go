@@ -46,7 +46,7 @@
 //     shared, so they outlast their servers.
 //  9. A server that has had an ID never gets it under another name, because some replica may have
 //     missed the drop. So if servers have had both names, the conflict lasts until both are
-//     dropped: see [facts.predecessors]. A backup can save their documents first: see [Union].
+//     dropped: see [facts.predecessors]. A backup can save them first: [Manifest.Renamed].
 //
 // Releases before 1.2 stored no baselines, and could leave the store and the engines with different
 // manifests under one uid. The stored uid then serves as the baseline, and at that uid only
@@ -60,10 +60,14 @@
 // # Limits
 //
 // Step 4 doesn't hold for a server that is more than one change behind. So a restore checks its
-// collections once more at the end, and fails if one is gone. A direct write is only found through
-// a server that took it, so it is lost if all of those are failed over first; a restore writes no
-// documents until all actives have its collections. Copies that have refused an older release's
-// manifests bring back what it has dropped since, because nothing tells that from a creation.
+// collections once more at the end, and fails if one is gone. Copies that have refused an older
+// release's manifests bring back what it has dropped since, because nothing tells that from a
+// creation.
+//
+// A direct write is found through a server that took it, or through the first active copy on
+// another, which may have been promoted since. Our own direct writers begin at the server of
+// vbucket 0, so their writes are found after its failover too. Others may be lost, or leave a
+// conflict that only shows as a refusal of the next change.
 //
 // An entry that a direct write has dropped on one server returns there with its old ID, if the
 // writer didn't know of a creation: the entry's own, or one in that scope. That is as dangerous as

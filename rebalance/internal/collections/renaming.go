@@ -1,0 +1,36 @@
+package collections
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// Renamed returns a valid manifest that has all of m's collection IDs. A collection that is in a
+// conflict, or whose scope is, moves to the default scope under a name such as
+// conflict-9-carts-items. Renamed also returns those names.
+func (m Manifest) Renamed() (valid Manifest, names []string) {
+	ofName, ofNumber := map[string]int{}, map[number]int{}
+	for k := range m.Entries {
+		ofName[k.Name]++
+		ofNumber[k.number()]++
+	}
+	clashes := func(k Key) bool { return ofName[k.Name] > 1 || ofNumber[k.number()] > 1 }
+	valid = Manifest{m.UID, maps.Clone(m.Entries)}
+	oldNames := map[uint32][]string{}
+	for _, k := range m.Keys() {
+		if clashes(k) || clashes(k.scope()) {
+			delete(valid.Entries, k)
+			if !k.IsScope() {
+				oldNames[k.ID] = append(oldNames[k.ID], strings.TrimPrefix(k.Name, defaultName+"."))
+			}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(oldNames)) {
+		own := fmt.Sprintf("conflict-%x-%s", id, strings.ReplaceAll(strings.Join(oldNames[id], "-"), ".", "-"))
+		k := Key{Name: defaultName + "." + own[:min(len(own), maxNameLen)], ID: id}
+		valid.Entries[k], names = Settings{}, append(names, k.Name)
+	}
+	return valid, names
+}
