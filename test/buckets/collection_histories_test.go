@@ -194,3 +194,22 @@ func TestACollectionOnlyVanishesIfSomebodyDropsIt(t *testing.T) {
 		}
 	}
 }
+
+func TestCollectionsChangeWhileOneServerIsDownAndAnotherHasNoActive(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		w := clustertest.NewWith(t, 3, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 2, Replicas: 1}, clustertest.LikeRealEngines(t))
+		down := w.Map()[0].Active()
+		require.NoError(t, w.Nodes[down].Stop())
+		for _, name := range []string{"_default.first", "_default.second"} {
+			change, err := w.Cluster.CreateCollection(w.Ctx, "orders", rebalance.Collection{Name: name})
+			require.NoError(t, err)
+			assert.True(t, change.Pending)
+		}
+		w.StartAgain(down)
+		actortest.Elapse(untilNoticed)
+		for name, node := range w.Nodes {
+			text, _ := node.Manifest("orders")
+			assert.Contains(t, string(text), "second", name)
+		}
+	})
+}

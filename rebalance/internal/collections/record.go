@@ -41,11 +41,12 @@ func (r Record) baseline(node string) uint64 {
 // again can't drop anything that the manager hasn't seen.
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
-// NeedsCopy reports whether one of a server's active copies has to be read, given its uid. That is
-// so if we haven't checked it at that uid, or if the server has forgotten its manifest. It may also
-// have been promoted from a server that had other contents under our latest uid.
+// NeedsCopy reports whether one of a server's active copies has to be read, given its uid, which is
+// 0 if there is none. That is so if we haven't checked it at that uid, or if the server has
+// forgotten its manifest. The copy may also have been promoted from a server that had other
+// contents under our latest uid.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
-	return uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID
+	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
 // confirmed returns the record after the servers in taken were found to have its manifest.
