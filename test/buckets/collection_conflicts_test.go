@@ -222,6 +222,12 @@ func TestAConflictIsFoundInTheCopiesOfAFailedOverNode(t *testing.T) {
 			require.NoError(t, err)
 			assert.Regexp(t, `ID 8 belongs to _default.created on n., n., but to _default.restored on`, status.Buckets[0].Problems)
 		}
+		assert.True(t, deleteVersion(t, h, "_default.restored@8").Pending)
+		actortest.Elapse(untilNoticed)
+		status, err := h.Cluster.Status(h.Ctx)
+		require.NoError(t, err)
+		assert.Contains(t, fmt.Sprint(status.Buckets[0].Problems), "belonged to the deleted _default.restored")
+		assert.False(t, deleteVersion(t, h, "_default.created@8").Pending)
 	})
 }
 

@@ -128,14 +128,15 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	}
 	successors := m.byNumber()
 	for _, k := range known.renamedIn(m) {
-		nodes := slices.Concat(recorded[k], f.holders(k))
+		var tookDrop []string
 		for server, uid := range f.record.seen {
-			if at := f.record.changed[k]; at > 0 && at <= uid { // it has taken the drop
-				nodes = append(nodes, server)
+			if at := f.record.changed[k]; at > 0 && at <= uid {
+				tookDrop = append(tookDrop, server)
 			}
 		}
-		slices.Sort(nodes)
-		if nodes = lists.Exclude(slices.Compact(nodes), f.holders(successors[k.number()])...); len(nodes) > 0 {
+		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...) // there, only the store had k
+		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
+			slices.Sort(nodes)
 			versions = append(versions, Version{Key: k, Nodes: nodes, Dropped: true})
 		}
 	}

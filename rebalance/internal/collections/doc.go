@@ -64,10 +64,11 @@
 // release's manifests bring back what it has dropped since, because nothing tells that from a
 // creation.
 //
-// A direct write is found through a server that took it, or through the first active copy on
-// another, which may have been promoted since. Our own direct writers begin at the server of
-// vbucket 0, so their writes are found after its failover too. Others may be lost, or leave a
-// conflict that only shows as a refusal of the next change.
+// A direct write is found through a server that took it. If all of those are failed over first, it
+// may be lost, so a restore writes no documents until all actives have its collections. Promoted
+// copies keep it unless our uid is higher by then, but only each server's first active is read. Our
+// own direct writers begin at the server of vbucket 0, so a conflict with them is found. One with
+// another writer may only show as a refusal of the next change.
 //
 // An entry that a direct write has dropped on one server returns there with its old ID, if the
 // writer didn't know of a creation: the entry's own, or one in that scope. That is as dangerous as
