@@ -42,11 +42,15 @@ type copyOf struct {
 
 // dump streams a vbucket from a node up to its current seqno. The node may still be handling frames
 // from a closed connection; the documents may then be newer than the high seqno, but never older.
+// A replica must have no incoming stream.
 func dump(t testing.TB, n *kvnode.Node, vb uint16) copyOf {
 	t.Helper()
 	admin := login(t, n)
 	defer admin.socket.Close()
-	high := statUint(t, admin, "vbucket-seqno", vb, "high_seqno")
+	// As in engines, the stream of a replica that was cut off in a snapshot never ends.
+	snapEnd := statUint(t, admin, "vbucket-digest", vb, "snap_end")
+	high := statUint(t, admin, "vbucket-digest", vb, "high_seqno")
+	isCutOff := snapEnd > high
 	c := openDCP(t, n, kvnode.RoleProducer, "dump", "")
 	defer c.socket.Close()
 	r := mcbp.StreamRequest{
@@ -56,21 +60,27 @@ func dump(t testing.TB, n *kvnode.Node, vb uint16) copyOf {
 	answer := parsed(t, mcbp.ParseStreamRequestAnswer, c.read())
 	require.Equal(t, mcbp.StatusSuccess, answer.Status)
 	all := copyOf{docs: map[string]version{}, log: answer.Log, high: high}
-	for {
+	for seqno := uint64(0); !isCutOff || seqno < high; {
 		switch f := c.read(); f.Opcode() {
-		case mcbp.OpDCPSnapshotMarker, mcbp.OpDCPSeqnoAdvanced:
+		case mcbp.OpDCPSnapshotMarker:
+		case mcbp.OpDCPSeqnoAdvanced:
+			seqno = parsed(t, mcbp.ParseSeqnoMessage, f).Seqno
 		case mcbp.OpDCPMutation:
 			m := parsed(t, mcbp.ParseMutation, f)
 			all.docs[string(m.Key[1:])] = version{m.BySeqno, m.CAS, string(m.Value), false}
+			seqno = m.BySeqno
 		case mcbp.OpDCPDeletion:
 			m := parsed(t, mcbp.ParseDeletion, f)
 			all.docs[string(m.Key[1:])] = version{m.BySeqno, m.CAS, string(m.Value), true}
+			seqno = m.BySeqno
 		case mcbp.OpDCPStreamEnd:
+			require.False(t, isCutOff, "the stream has ended inside a snapshot")
 			return all
 		default:
 			require.Fail(t, "another frame", "%v", f)
 		}
 	}
+	return all
 }
 
 // claims returns the seqno up to which a replica is complete, according to its STREAM_REQ. Inside a

@@ -418,6 +418,7 @@ func TestRestartedReplicaResumesMidSnapshot(t *testing.T) {
 	assert.Equal(t, log, admin.failoverLog(7))
 	assert.EqualValues(t, 3, statUint(t, admin, "vbucket-seqno", 7, "last_persisted_snap_start"))
 	assert.EqualValues(t, 9, statUint(t, admin, "vbucket-seqno", 7, "last_persisted_snap_end"))
+	assert.Len(t, dump(t, n, 7).docs, 4)
 	r := openDCP(t, n, kvnode.RoleConsumer, testLink, "").streams(0, log...)
 	assert.EqualValues(t, 5, r.Start)
 	assert.EqualValues(t, 3, r.SnapStart)

@@ -82,6 +82,21 @@ func TestAReplicaStreamsFromDiskOnlyOnceItsOpenSnapshotIsPersisted(t *testing.T)
 	assert.Len(t, latest, 8)
 }
 
+// So the reader of a replica that was cut off can't wait for the stream's end.
+func TestAReplicaEndsAStreamOnlyOnceItsOpenSnapshotIsComplete(t *testing.T) {
+	for _, kind := range []string{"persistent", "ephemeral"} {
+		t.Run(kind, func(t *testing.T) {
+			b, _, sendRest := insideASnapshot(t, kind)
+			reader := b.request(kv.DCPOpen{}, mcbp.StreamFlagToLatest, mcbp.EndSeqnoForever)
+			reader.awaitSeqno(6)
+			sendRest()
+			rest, reason := reader.finishReading()
+			assert.Equal(t, mcbp.EndOK, reason)
+			assert.Len(t, rest, 2)
+		})
+	}
+}
+
 // Its marker then promises too much, so a reader has to wait for the snapshot itself.
 func TestAnEphemeralReplicaStreamsHalfASnapshot(t *testing.T) {
 	b, _, sendRest := insideASnapshot(t, "ephemeral")
