@@ -766,6 +766,7 @@ func (c *consumer) handleDocument(s *passiveStream, wire []byte, it *item) mcbp.
 		return status
 	}
 	v.limitExpiry(it, v.bucket.node.opts.Now)
+	it.since = v.omitsPreparesFrom()
 	if it.kind == document {
 		v.put(it)
 	} else {

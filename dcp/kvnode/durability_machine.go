@@ -55,7 +55,8 @@ type durability struct {
 	queue []preparedWrite
 	// acks is the seqno that each other copy has acknowledged, by name.
 	acks map[string]uint64
-	// complete is the end of the last complete snapshot, persisted the newest seqno on disk.
+	// complete is the end of the last complete snapshot, and persisted is that of the last one that
+	// is complete on disk.
 	complete, persisted uint64
 	// backfilled is the end of the last disk snapshot. A disk snapshot does not preserve the
 	// durability levels of its writes, so the copy acknowledges nothing more until it has persisted

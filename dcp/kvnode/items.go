@@ -40,7 +40,7 @@ type item struct {
 	level mcbp.DurabilityLevel
 	// prior is the seqno of the prepare that this version commits or aborts; otherwise 0. since is
 	// the first seqno of an unbroken sequence of prepares and aborts of the key before this
-	// version; 0 if there is none.
+	// version; 0 if there is none. A replica that may have missed them has a lower bound.
 	prior, since uint64
 }
 

@@ -208,15 +208,16 @@ func (it *item) abortAt(seqno uint64) *item {
 // the active. It is called when a change arrives, is persisted or is acknowledged, and as time
 // passes. The caller holds mu.
 func (v *vbucket) progress() {
-	complete := v.high
-	switch {
-	case v.state == mcbp.VBucketActive:
-	case v.high < v.snapEnd:
-		complete = v.snapStart
-	default:
-		v.durability.raiseCompleted(min(v.snapCompleted, v.high))
+	complete, persisted := v.high, v.persistedSeqno()
+	if v.state != mcbp.VBucketActive {
+		// After a crash, a prepare only counts if its whole snapshot is on disk.
+		persisted, _ = v.persistedSnapshot()
+		complete, _ = v.snapshot()
+		if v.high >= v.snapEnd {
+			v.durability.raiseCompleted(min(v.snapCompleted, v.high))
+		}
 	}
-	v.durability.recordProgress(complete, v.persistedSeqno())
+	v.durability.recordProgress(complete, persisted)
 	for _, end := range v.durability.decide(time.Now()) {
 		v.end(end)
 	}
@@ -354,6 +355,16 @@ func prepareOf(m mcbp.Prepare) *item {
 	return it
 }
 
+// omitsPreparesFrom returns the first seqno at which the incoming snapshot may omit a prepare, or 0
+// if it omits none. A snapshot only has the outcome of a write that was decided in it, and a commit
+// then looks like any other document. The caller holds mu.
+func (v *vbucket) omitsPreparesFrom() uint64 {
+	if v.snapCompleted <= v.snapStart {
+		return 0
+	}
+	return v.snapStart + 1
+}
+
 // handleCompletion applies the active's decision on a durable write. The consumer is locked.
 func (c *consumer) handleCompletion(s *passiveStream, m mcbp.Completion) mcbp.Status {
 	key, status := c.documentKey(s.vb, m.Key)
@@ -373,7 +384,7 @@ func (c *consumer) handleCompletion(s *passiveStream, m mcbp.Completion) mcbp.St
 	switch {
 	case m.Opcode == mcbp.OpDCPAbort:
 		// A copy that missed the prepare still records its outcome.
-		v.hold(&item{kind: aborted, key: key, deleted: true, seqno: m.Seqno, prior: m.Prepared})
+		v.hold(&item{kind: aborted, key: key, deleted: true, seqno: m.Seqno, prior: m.Prepared, since: v.omitsPreparesFrom()})
 	case p == nil || p.seqno != m.Prepared:
 		return mcbp.StatusKeyNotFound // cannot continue without the document
 	default:

@@ -412,6 +412,30 @@ func TestRollbackOfPrepares(t *testing.T) {
 	p.same(t, 7)
 }
 
+// The replica only gets the outcome of a write. Then the active loses that outcome in a crash, and
+// commits the prepare again.
+func TestRollbackToAPrepareThatASnapshotOmitted(t *testing.T) {
+	for outcome, chains := range map[string]string{"commit": thisOne, "abort": `[["n0",null]]`} {
+		t.Run(outcome, func(t *testing.T) {
+			p := durablePair(t, withBoth, onDisks(t))
+			p.r.shutStream(7)
+			answer := login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, "k", "v"), majority, time.Hour))
+			require.Equal(t, mcbp.StatusSuccess, p.a.persist(7, 1))
+			p.n0.SetDiskRate(kvnode.DiskStalled)
+			p.a.topology(7, chains)
+			<-answer
+			p.r.open(7, 0)
+			p.same(t, 7)
+			p.n0.Kill()
+			p.n0.SetDiskRate(0)
+			p.a = restart(t, p.n0)
+			join(t, p.n0, p.n1, testLink).open(7, 0)
+			eventually(t, "the write is committed", func() bool { return p.a.get(7, "k").Status() == mcbp.StatusSuccess })
+			p.same(t, 7)
+		})
+	}
+}
+
 // openStream opens a producer as a consumer with durable writes, under a name in topologies if
 // there is one, and streams vbucket 7 from a position.
 func openStream(t *testing.T, n *kvnode.Node, consumer string, uuid, start, snapStart, snapEnd uint64) *client {

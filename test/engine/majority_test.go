@@ -153,8 +153,12 @@ func TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite(t *testing.T) {
 
 // prepare sends a durable write of the document k<seqno> on a stream.
 func (p *peer) prepare(stream mcbp.StreamRequest, seqno uint64) {
+	p.prepareAt(mcbp.DurabilityMajority, stream, seqno)
+}
+
+func (p *peer) prepareAt(level mcbp.DurabilityLevel, stream mcbp.StreamRequest, seqno uint64) {
 	prepare := mcbp.Prepare{
-		VBucket: stream.VBucket, Opaque: stream.Opaque, BySeqno: seqno, RevSeqno: 1, CAS: seqno << 16, Level: mcbp.DurabilityMajority,
+		VBucket: stream.VBucket, Opaque: stream.Opaque, BySeqno: seqno, RevSeqno: 1, CAS: seqno << 16, Level: level,
 		Key: collectionKey(0, key(seqno)), Value: []byte("1"), Datatype: mcbp.DatatypeJSON,
 	}
 	p.send(prepare.Append(nil))
@@ -178,6 +182,23 @@ func TestReplicaConfirmsPrepareOnlyAfterCompleteSnapshot(t *testing.T) {
 	assert.Zero(t, b.copyOf(3).HighPreparedSeqno)
 	producer.prepare(stream, 3)
 	assert.EqualValues(t, 3, producer.awaitAck(), "the first confirmation")
+}
+
+// After a crash, a prepare in half a snapshot doesn't count, so a failover may prefer a copy that
+// lacks it.
+func TestAReplicaConfirmsAPersistedPrepareOnlyOnceItsWholeSnapshotIsOnDisk(t *testing.T) {
+	b := createRestartable(t)
+	b.become(3, mcbp.VBucketReplica)
+	producer := b.dcp("replication:persists", kv.Consumer)
+	stream := producer.feed(3, 0)
+	producer.snapshot(stream, mcbp.SnapshotMarker{Start: 1, End: 3, Flags: mcbp.SnapshotMemory | mcbp.SnapshotCheckpoint}, 1, 0)
+	producer.prepare(stream, 1)
+	producer.prepareAt(mcbp.DurabilityPersistToMajority, stream, 2)
+	require.NoError(t, b.SeqnoPersistence(t.Context(), 3, 2))
+	b.node.stallDisk(b)
+	defer b.crash() // frees the disk
+	producer.mutations(stream, 3, 3)
+	assert.EqualValues(t, 1, producer.awaitAck(), "only the prepare that needs no disk")
 }
 
 // A backfill hides the levels of the durable writes in it. So a replica confirms nothing, not even
