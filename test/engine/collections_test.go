@@ -224,8 +224,8 @@ func TestAnIDIsFreeAfterAManifestWithoutIt(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, client.has(3, id, "new"))
 }
 
-// A replica that has the old name thus gets a second creation of the ID. The flusher of 8.0 throws
-// an exception on that, and writes nothing more.
+// A replica that has the old name thus gets a second creation of the ID. Its flusher throws an
+// exception on that, even if the name is the same, and writes nothing more.
 func TestABackfillOmitsTheDropOfAnIDThatWasReused(t *testing.T) {
 	b := createRestartable(t)
 	for _, m := range []kv.Manifest{manifest(1, "orders:8"), manifest(2, ""), manifest(3, "offers:8")} {
