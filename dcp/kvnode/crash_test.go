@@ -220,8 +220,7 @@ func (cc *crashCluster) connect() {
 		eventually(t, "copies are the same", func() bool {
 			var all []string
 			for _, c := range admins {
-				pairs, _ := c.stats("vbucket-digest " + utoa(uint16(vb)))
-				all = append(all, fmt.Sprint(pairs))
+				all = append(all, c.summary(uint16(vb)))
 			}
 			return all[0] == all[1] && all[1] == all[2]
 		})
@@ -235,6 +234,17 @@ func (cc *crashCluster) connect() {
 	for _, vb := range cc.vbuckets() {
 		cc.verify(vb, onDisk)
 	}
+}
+
+// summary is the same for equal copies. It ignores a snapshot of which only the marker has arrived:
+// as in engines, that stays open until the next write, even on a new stream.
+func (c *client) summary(vb uint16) string {
+	pairs, _ := c.stats("vbucket-digest " + utoa(vb))
+	prefix := "vb_" + utoa(vb) + ":"
+	if high := pairs[prefix+"high_seqno"]; high == c.stat("vbucket-seqno", vb, "last_persisted_snap_start") {
+		pairs[prefix+"snap_end"] = high
+	}
+	return fmt.Sprint(pairs)
 }
 
 func rollbacks(r *relay) (list []relayedFrame) {

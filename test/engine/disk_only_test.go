@@ -125,6 +125,21 @@ func TestACopyThatWasCutOffInASnapshotSendsItsChangesInAnOrdinaryStream(t *testi
 	}
 }
 
+// If its active dies just after a marker, a replica can't be read from disk until the next write.
+func TestAnEmptySnapshotStaysOpenOnANewStream(t *testing.T) {
+	b := createBucket(t)
+	b.become(3, mcbp.VBucketReplica)
+	producer := b.dcp("replication:empty", kv.Consumer)
+	stream := producer.feed(3, 0)
+	producer.snapshot(stream, mcbp.SnapshotMarker{End: 4, Flags: mcbp.SnapshotMemory | mcbp.SnapshotCheckpoint}, 1, 4)
+	producer.snapshot(stream, mcbp.SnapshotMarker{Start: 5, End: 6, Flags: mcbp.SnapshotMemory}, 5, 0)
+	producer.answer(&mcbp.Packet{Opcode: mcbp.OpDCPNoop}) // it has handled the marker
+	b.dcp("replication:empty", kv.Consumer).feed(3, 0)
+	info, err := b.VBucketSeqno(t.Context(), 3)
+	require.NoError(t, err)
+	assert.Equal(t, []uint64{4, 6}, []uint64{info.High, info.SnapshotEnd})
+}
+
 // awaitSeqno reads up to the mutation with a seqno, and returns the number of mutations.
 func (p *peer) awaitSeqno(seqno uint64) int {
 	for count := 1; ; count++ {
