@@ -10,8 +10,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/authority"
@@ -54,13 +56,14 @@ func Write(c *layout.Cluster, dir, privateDir string) error {
 
 // releasedAlerts has the start of the SHA-256 of the alerts that each earlier release wrote.
 var releasedAlerts = map[string]string{
-	"ed3d36c1908fc951": "0.5",
-	"f02865a610f2937b": "0.6",
-	"ec6f42446012b61b": "0.7",
-	"1c4cd0464b6199f2": "0.8",
-	"e677b96ed11c0a98": "0.9",
-	"17deb252a1b62864": "1.0",
-	"96a6ea5938edb83d": "1.1",
+	"0.5": "ed3d36c1908fc951",
+	"0.6": "f02865a610f2937b",
+	"0.7": "ec6f42446012b61b",
+	"0.8": "1c4cd0464b6199f2",
+	"0.9": "e677b96ed11c0a98",
+	"1.0": "17deb252a1b62864",
+	"1.1": "96a6ea5938edb83d",
+	"1.2": "96a6ea5938edb83d",
 }
 
 // UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been
@@ -73,15 +76,14 @@ func UpgradeAlerts(dir string, out io.Writer) error {
 	} else if err != nil {
 		return err
 	}
-	release, isUnedited := releasedAlerts[fmt.Sprintf("%.8x", sha256.Sum256(old))]
-	if !isUnedited {
+	if !slices.Contains(slices.Collect(maps.Values(releasedAlerts)), fmt.Sprintf("%.8x", sha256.Sum256(old))) {
 		fmt.Fprintf(out, "%s was kept: it may have your edits. Compare it with /usr/share/shearpin/alerts.yaml on a machine.\n", path)
 		return nil
 	}
 	if err := layout.WriteFile(path, alerts, layout.SharedMode); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%s had the alerts of release %s, and was updated. Reload Prometheus.\n", path, release)
+	fmt.Fprintf(out, "%s had the alerts of an earlier release, and was updated. Reload Prometheus.\n", path)
 	return nil
 }
 

@@ -19,8 +19,8 @@ import (
 
 func TestAnUpgradeOnlyReplacesUneditedAlerts(t *testing.T) {
 	digest := fmt.Sprintf("%.8x", sha256.Sum256([]byte("released")))
-	releasedAlerts[digest] = "0.0"
-	defer delete(releasedAlerts, digest)
+	releasedAlerts["0.0"] = digest
+	defer delete(releasedAlerts, "0.0")
 	for _, c := range []struct{ before, after, says string }{
 		{"released", string(alerts), "Reload Prometheus"},
 		{"edited", "edited", "was kept"},
@@ -49,5 +49,5 @@ func TestTheAlertsOfEveryReleaseAreKnown(t *testing.T) {
 		}
 		released = append(released, version)
 	}
-	assert.ElementsMatch(t, released, slices.Collect(maps.Values(releasedAlerts)))
+	assert.ElementsMatch(t, released, slices.Collect(maps.Keys(releasedAlerts)))
 }
