@@ -32,6 +32,14 @@ func DropBothCollections(bucket, version string) Advice {
 	}
 }
 
+// DropOrphanedCollection is for a collection whose scope was deleted on other servers.
+func DropOrphanedCollection(bucket, version string) Advice {
+	return Advice{
+		"The collection can't stay, because an engine can't safely get a deleted scope back. Delete " + version + " with its documents",
+		command("collections delete", bucket, version),
+	}
+}
+
 // RestoreConflictingCollection is for a collection that a backup has renamed because of a conflict.
 func RestoreConflictingCollection(folder, bucket string, backup int, collection string) Advice {
 	return Advice{

@@ -108,7 +108,12 @@ func settle(ctx context.Context, b Bucket, undone *plan) (r *round, err error) {
 			return nil, err
 		}
 		var p plan
-		if p, err = decide(r.facts, undone.undo(r.servers)); err != nil {
+		if undone == nil {
+			p, err = decide(r.facts, nil)
+		} else {
+			p, err = decideUndo(r.facts, *undone)
+		}
+		if err != nil {
 			return nil, err
 		}
 		if err = r.save(ctx, p.record); err == nil {

@@ -13,6 +13,9 @@ import (
 // Conflict is an ID with two names, or a name with two IDs. No manifest can have both versions, and
 // engines can't rename or renumber, so at least one has to be dropped. Only the first may have been
 // dropped already.
+//
+// A conflict may also consist of a scope that servers have dropped, and a collection in it that
+// other servers have. The scope can't be given back, so the collection has to be dropped.
 type Conflict [2]Version
 
 // Version is an entry on which the store and the servers disagree, such as one side of a
@@ -30,6 +33,8 @@ type Version struct {
 
 func (c *Conflict) Error() string {
 	switch {
+	case c.HasDroppedScope():
+		return fmt.Sprintf("%s exists %s, but its scope was deleted %s", c[1].Name, c[1].where(), c[0].where())
 	case c[0].Dropped:
 		return fmt.Sprintf("the ID %x belongs to %s %s, but belonged to the deleted %s %s",
 			c[0].ID, c[1].Name, c[1].where(), c[0].Name, c[0].where())
@@ -39,10 +44,17 @@ func (c *Conflict) Error() string {
 	return fmt.Sprintf("the ID %x belongs to %s %s, but to %s %s", c[0].ID, c[0].Name, c[0].where(), c[1].Name, c[1].where())
 }
 
+// HasDroppedScope reports whether the conflict is between a dropped scope and a collection in it.
+func (c *Conflict) HasDroppedScope() bool { return c[0].IsScope() && !c[1].IsScope() }
+
 // CanKeep reports whether the version at index i stays if the other one is dropped. It doesn't if a
-// server has had the other under the same ID.
+// server has had the other under the same ID, or if the other is its scope.
 func (c *Conflict) CanKeep(i int) bool {
-	return !c[i].Dropped && (c[0].number() != c[1].number() || len(c[1-i].Nodes) == 0)
+	own, other := c[i], c[1-i]
+	if own.Dropped || c.HasDroppedScope() {
+		return false
+	}
+	return own.number() != other.number() || len(other.Nodes) == 0
 }
 
 // LostWithout returns an entry that would lose documents if the servers in staying took over the
@@ -112,6 +124,17 @@ func (f facts) firstConflict(m Manifest) *Conflict {
 	return nil
 }
 
+// conflictOfScope returns the conflict of the first collection of m whose scope is among those that
+// servers have dropped, or nil.
+func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conflict {
+	for _, k := range m.Keys() {
+		if servers := droppedScopes[k.scope()]; len(servers) > 0 && !k.IsScope() {
+			return &Conflict{{Key: k.scope(), Nodes: servers, Dropped: true}, {Key: k, Nodes: f.holders(k)}}
+		}
+	}
+	return nil
+}
+
 // predecessors returns the dropped entries whose IDs have other names in m, with the servers on
 // which m would reuse them.
 func (f facts) predecessors(m Manifest) (versions []Version) {
@@ -130,7 +153,7 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for _, k := range known.renamedIn(m) {
 		var tookDrop []string
 		for server, uid := range f.record.seen {
-			if at := f.record.changed[k]; at > 0 && at <= uid {
+			if f.record.hasChanged(k) && f.record.changed[k].uid <= uid {
 				tookDrop = append(tookDrop, server)
 			}
 		}
@@ -144,9 +167,13 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 }
 
 // unshared returns the entries of m that the store or a server lacks, and its predecessors.
-func (f facts) unshared(m Manifest) (versions []Version) {
+func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []Version) {
 	for _, k := range m.Keys() {
-		if nodes := f.holders(k); !f.record.has(k) || len(nodes) < len(f.servers)+len(f.silent) {
+		nodes := f.holders(k)
+		isEverywhere := f.record.has(k) && len(nodes) == len(f.servers)+len(f.silent)
+		if servers := droppedScopes[k]; len(servers) > 0 {
+			versions = append(versions, Version{Key: k, Nodes: servers, Dropped: true})
+		} else if !isEverywhere {
 			versions = append(versions, Version{Key: k, MaxTTL: m.Entries[k].MaxTTL, Nodes: nodes})
 		}
 	}
@@ -184,11 +211,11 @@ func (r Record) wasOn(server string, k Key) bool {
 		return slices.Contains(r.unshared[i].Nodes, server)
 	}
 	seen, isKnown := r.seen[server]
-	return isKnown && r.has(k) && r.changed[k] <= seen
+	return isKnown && r.has(k) && r.changed[k].created <= seen
 }
 
 // clashesWith reports whether m has another name for a stored ID, which we haven't dropped. It then
 // is no earlier manifest of ours, however low its uid: its copies have refused to follow.
 func (r Record) clashesWith(m Manifest) bool {
-	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return r.changed[k] == 0 })
+	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return !r.hasChanged(k) })
 }

@@ -149,3 +149,17 @@ func TestAServerThatHasNeverAnsweredIsNotSaidToHaveAVersion(t *testing.T) {
 	w.engines[1].isDown = true
 	assert.ErrorContains(t, Settle(t.Context(), w), "s.stored in the manager's store")
 }
+
+func TestAScopeIsNotGivenBackForACollectionThatItsDropMissed(t *testing.T) {
+	w := play(t, worldOf(created(t, "s"), created(t, "s")), "directly drop s on n0", "n0 goes down or returns", "create s.b")
+	const conflict = "s.b exists on n1, but its scope was deleted on n0"
+	for range 3 { // the conflict outlasts the silence of n0
+		require.ErrorContains(t, Settle(t.Context(), play(t, w, "n0 goes down or returns")), conflict)
+	}
+	assert.False(t, w.record().Conflict.CanKeep(0) || w.record().Conflict.CanKeep(1))
+	assert.Equal(t, "s.b", w.engines[1].copy.Names()[9])
+	require.NoError(t, w.drop("s.b@9"))
+	require.NoError(t, Settle(t.Context(), w))
+	assert.Empty(t, w.violation)
+	assert.True(t, w.record().HasContentsOf(Default(0)))
+}

@@ -73,16 +73,19 @@ func decide(f facts, edit Edit) (plan, error) {
 			return plan{}, err
 		}
 	}
-	p := plan{record: f.record, before: merged}
+	p := plan{record: f.record, before: merged.Manifest}
 	edited := merged.differences(next)
 	for _, k := range edited {
 		p.creates = p.creates || !merged.has(k)
 		p.modifies = p.modifies || (merged.has(k) && next.has(k))
 	}
-	if p.record.Conflict, p.record.unshared = f.firstConflict(next), nil; p.record.Conflict != nil {
-		p.record.unshared = f.unshared(next)
+	merged.dropEmptyScopes(next)
+	p.record.Conflict = cmp.Or(f.firstConflict(next), f.conflictOfScope(next, merged.droppedScopes))
+	p.record.unshared = nil
+	if p.record.Conflict != nil {
+		p.record.unshared = f.unshared(next, merged.droppedScopes)
 		if len(edited) > 0 { // the drop is recorded, and sent once the last conflict is resolved
-			p.record.replace(f.record.withEditOf(next, edited), edited)
+			p.record.replace(f.record.withEditOf(next, edited), edited, merged.direct)
 		}
 		return p, nil
 	}
@@ -95,7 +98,7 @@ func decide(f facts, edit Edit) (plan, error) {
 		}
 	}
 	if next.UID != f.record.UID {
-		p.record.replace(next, edited)
+		p.record.replace(next, edited, merged.direct)
 	}
 	p.writes = f.writes(next)
 	return p, nil
@@ -124,84 +127,35 @@ func decideChange(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// undo returns the edit that takes back a plan's settings, and its creations that no server has. A
-// drop can't be taken back, because some vbuckets may have lost their documents.
-func (p *plan) undo(servers []Node) Edit {
-	if p == nil {
-		return nil
-	}
-	return func(m *Manifest) error {
-		for _, k := range p.before.differences(p.record.Manifest) {
-			switch {
-			case !m.has(k):
-			case p.before.has(k):
-				m.Entries[k] = p.before.Entries[k]
-			case !slices.ContainsFunc(servers, func(n Node) bool { return n.has(k) }):
+// decideUndo is [decide] for taking back a plan that a node has refused. It takes back the plan's
+// settings, and its creations that no server has. A drop can't be taken back, because some vbuckets
+// may have lost their documents.
+func decideUndo(f facts, refused plan) (plan, error) {
+	var withdrawn []Key
+	p, err := decide(f, func(m *Manifest) error {
+		for _, k := range refused.before.differences(refused.record.Manifest) {
+			if !m.has(k) {
+				continue
+			}
+			if refused.before.has(k) {
+				m.Entries[k] = refused.before.Entries[k]
+			} else if !f.isOnAServer(k) {
 				delete(m.Entries, k)
+				withdrawn = append(withdrawn, k)
 			}
 		}
 		return nil
+	})
+	// Nobody has asked to drop these, so they must stay if a silent server turns out to have them.
+	for _, k := range withdrawn {
+		delete(p.record.changed, k)
 	}
+	return p, err
 }
 
-// merged returns the stored manifest with the servers' direct writes. It may have conflicts.
-func (f facts) merged() Manifest {
-	type reading struct {
-		Manifest
-		baseline uint64
-		// onlyCreates means that nothing shows who has dropped or edited an entry: either an older
-		// release has left a tie, or this is a copy whose node has a more detailed manifest.
-		onlyCreates bool
-	}
-	var all []reading
-	for _, n := range f.servers {
-		baseline := f.record.baseline(n.Name)
-		if n.Copy != nil {
-			all = append(all, reading{*n.Copy, baseline, n.Copy.UID <= max(baseline, n.Manifest.UID)})
-		}
-		all = append(all, reading{n.Manifest, baseline, n.Manifest.UID == baseline})
-	}
-	slices.SortStableFunc(all, func(a, b reading) int { return cmp.Compare(a.UID, b.UID) })
-	stored := f.record.Manifest
-	merged := Manifest{stored.UID, maps.Clone(stored.Entries)}
-	for _, v := range f.record.unshared {
-		if !stored.has(v.Key) && f.stillExists(v) {
-			merged.Entries[v.Key] = Settings{MaxTTL: v.MaxTTL}
-		}
-	}
-	var dropped []Key
-	for _, its := range all {
-		merged.UID = max(merged.UID, its.UID)
-		if its.UID < its.baseline && f.record.clashesWith(its.Manifest) {
-			its.baseline, its.onlyCreates = its.UID, true
-		}
-		for _, k := range stored.differences(its.Manifest) {
-			switch {
-			case its.UID < its.baseline, f.record.changed[k] > its.baseline: // the server is behind
-			case !stored.has(k) && f.record.changed[k] > 0: // the writer began with a server that had missed the drop
-			case !stored.has(k):
-				merged.Entries[k] = its.Entries[k]
-			case its.onlyCreates:
-			case its.has(k):
-				merged.Entries[k] = its.Entries[k]
-			default:
-				dropped = append(dropped, k)
-			}
-		}
-	}
-	for _, k := range dropped {
-		delete(merged.Entries, k)
-	}
-	for _, k := range merged.Keys() {
-		switch scope := k.scope(); {
-		case merged.has(scope):
-		case stored.has(scope): // whoever dropped the scope directly didn't know this collection
-			merged.Entries[scope] = Settings{}
-		default: // the collection goes with its scope
-			delete(merged.Entries, k)
-		}
-	}
-	return merged
+// isOnAServer reports whether one of the servers that have answered has an entry.
+func (f facts) isOnAServer(k Key) bool {
+	return slices.ContainsFunc(f.servers, func(n Node) bool { return n.has(k) })
 }
 
 // manifests returns the store's manifest and all of the servers'.
@@ -231,17 +185,6 @@ func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs
-}
-
-// replace gives the record a new manifest. Its differences from the old one count as changed, and
-// so do the keys in also.
-func (r *Record) replace(m Manifest, also []Key) {
-	changed := map[Key]uint64{}
-	maps.Copy(changed, r.changed)
-	for _, k := range slices.Concat(r.differences(m), also) {
-		changed[k] = m.UID
-	}
-	r.Manifest, r.changed = m, changed
 }
 
 // withEditOf returns m with the uid of next, and with what next did to its own entries among keys.

@@ -1,6 +1,7 @@
 package collections
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,8 +10,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // engine is a server as the tests in test/engine find it. copy is what its active copies have.
@@ -21,6 +20,8 @@ type engine struct {
 	// freed are the entries that the manager has removed from the copies. A replica may still have
 	// them.
 	freed []Key
+	// dropped are the entries that the copies have lost, whoever sent the manifest.
+	dropped []Key
 	// successor is the uid after the one that the manager has last read or written.
 	successor uint64
 }
@@ -45,7 +46,7 @@ func (e *engine) take(m Manifest) (dropped []Key, accepts bool) {
 	}
 	if e.manifest = m; m.UID > e.copy.UID {
 		dropped = slices.DeleteFunc(e.copy.Keys(), m.has)
-		e.copy = m
+		e.copy, e.dropped = m, slices.DeleteFunc(slices.Concat(e.dropped, dropped), m.has)
 	}
 	return dropped, true
 }
@@ -59,8 +60,18 @@ type world struct {
 	// The value is true if the manager was asked.
 	// acknowledged has those that the manager has created, or dropped, and whether they must exist.
 	mayDrop, acknowledged map[Key]bool
-	// stored are all entries that the store has ever had.
-	stored map[Key]bool
+	// stored has all entries that the store has ever had, with the uid at which they appeared there.
+	stored map[Key]uint64
+	// requested are the entries that a caller has asked this store's manager to create or edit.
+	requested map[Key]bool
+	// backup is the world at the time when its store was last copied.
+	backup *world
+	// latest is the manifest that was made last. isForked means that some manifest was made from
+	// another one than its predecessor in time, so that the uids no longer tell what came first.
+	latest   Manifest
+	isForked bool
+	// foreign are the manifests that the store's manager hasn't made, or has forgotten that it made.
+	foreign []Manifest
 	// mayConflict means that a direct writer and the manager couldn't know of each other.
 	mayConflict bool
 
@@ -69,11 +80,13 @@ type world struct {
 	steps          int
 	isLeaderGone   bool
 	racedByAWriter []Key
+	wasRead        []Manifest
 	violation      string
 }
 
 func (w world) clone() *world {
 	w.mayDrop, w.acknowledged, w.stored = maps.Clone(w.mayDrop), maps.Clone(w.acknowledged), maps.Clone(w.stored)
+	w.requested = maps.Clone(w.requested)
 	return &w
 }
 
@@ -120,17 +133,28 @@ func (w *world) Save(_ context.Context, text []byte) error {
 	for k := range after.Entries {
 		isOurs := !slices.ContainsFunc(w.engines[:], func(e engine) bool { return e.copy.has(k) || e.manifest.has(k) })
 		for old := range w.stored {
-			w.checkf(!isOurs || w.stored[k] || old.number() != k.number(), "the manager gave the ID of %v to %v", old, k)
+			_, isOld := w.stored[k]
+			w.checkf(!isOurs || isOld || old.number() != k.number(), "the manager gave the ID of %v to %v", old, k)
 		}
 	}
 	for k := range after.Entries {
-		w.stored[k] = true
+		if _, isOld := w.stored[k]; !isOld {
+			w.stored[k] = after.UID
+		}
+	}
+	if !after.Equal(before.Manifest) && !slices.ContainsFunc(w.wasRead, after.Equal) {
+		w.made(after.Manifest, append(w.wasRead, before.Manifest)...)
 	}
 	return nil
 }
 
+// made records a new manifest, whose writer has seen the manifests in from.
+func (w *world) made(m Manifest, from ...Manifest) {
+	w.latest, w.isForked = m, w.isForked || !slices.ContainsFunc(from, w.latest.Equal)
+}
+
 func (w *world) Read(_ context.Context, r Record) (answered []Node, unread error) {
-	w.racedByAWriter = nil
+	w.racedByAWriter, w.wasRead = nil, nil
 	for i := range w.engines {
 		e := &w.engines[i]
 		if w.step() != nil || e.isDown {
@@ -142,7 +166,7 @@ func (w *world) Read(_ context.Context, r Record) (answered []Node, unread error
 		if r.NeedsCopy(n, e.copy.UID) {
 			n.Copy = new(e.copy)
 		}
-		answered = append(answered, n)
+		answered, w.wasRead = append(answered, n), slices.Concat(w.wasRead, n.manifests())
 	}
 	return answered, unread
 }
@@ -172,13 +196,16 @@ func (w *world) Write(_ context.Context, writes []Write) map[string]error {
 	return failed
 }
 
-// send checks that the manager only removes what it was asked to, and reuses no ID.
+// send checks that the manager only removes what it was asked to, reuses no ID, and gives back
+// nothing that the engine is known to have dropped.
 func (w *world) send(e *engine, m Manifest, mayWinRace bool) bool {
-	before := e.copy
+	before, droppedBefore := e.copy, e.dropped
 	dropped, accepts := e.take(m)
 	for _, k := range before.differences(e.copy) {
 		isReused := slices.ContainsFunc(e.freed, func(old Key) bool { return old != k && old.number() == k.number() })
 		w.checkf(before.has(k) || !isReused, "the manager reused an ID for %v on %s", k, e.name)
+		isGivenBack := slices.Contains(droppedBefore, k) && !(mayWinRace && slices.Contains(w.racedByAWriter, k))
+		w.checkf(!isGivenBack || w.mayHaveMissed(e, k), "the manager gave %v back to %s", k, e.name)
 	}
 	e.freed = slices.Concat(e.freed, dropped)
 	for _, k := range dropped {
@@ -187,24 +214,54 @@ func (w *world) send(e *engine, m Manifest, mayWinRace bool) bool {
 	return accepts
 }
 
-// mayBeGone reports whether k or its scope was dropped. But what the manager has acknowledged
-// outlasts a direct drop of its scope by a writer that didn't know of it.
+// mayHaveMissed reports whether an engine that has dropped k looks like one that never had it. That
+// needs a record which doesn't show that the engine had k. It also needs a reason not to trust the
+// engine's higher uid: either the history has forked, or a caller relies on k.
+func (w *world) mayHaveMissed(e *engine, k Key) bool {
+	if since, wasStored := w.stored[k]; wasStored && since <= w.record().baseline(e.name) {
+		return false
+	}
+	isReliedOn := func(requested Key) bool { return requested == k || requested.scope() == k }
+	return w.isForked || slices.ContainsFunc(slices.Collect(maps.Keys(w.requested)), isReliedOn)
+}
+
+// isOverruled reports whether a fork makes k look dropped: the manager hasn't acknowledged it, and
+// a foreign manifest omits it that has a higher uid than the one that created it.
+func (w *world) isOverruled(k Key) bool {
+	omitsIt := func(m Manifest) bool { return m.UID+reservedIDs > uint64(k.ID) && !m.has(k) }
+	return w.isForked && !(w.acknowledged[k] && w.requested[k]) && slices.ContainsFunc(w.foreign, omitsIt)
+}
+
+// mayBeGone reports whether k or its scope was dropped. But what the manager has acknowledged,
+// and a server has taken, outlasts a direct drop of its scope by a writer that didn't know of it.
 func (w *world) mayBeGone(k Key) bool {
 	_, isDropped := w.mayDrop[k]
 	wasAsked, isScopeDropped := w.mayDrop[k.scope()]
-	return isDropped || wasAsked || (isScopeDropped && !w.acknowledged[k])
+	wasTaken := slices.ContainsFunc(w.engines[:], func(e engine) bool { return e.copy.has(k) || slices.Contains(e.dropped, k) })
+	return isDropped || wasAsked || w.isOverruled(k) || (isScopeDropped && !(w.acknowledged[k] && wasTaken))
 }
 
 func (w *world) create(name string) {
 	var created Key
 	_, err := Change(context.Background(), w, func(m *Manifest) error {
 		err := m.Create(name, 0)
-		created, _ = m.Find(name)
+		if created, _ = m.Find(name); err == nil {
+			w.requested[created] = true
+		}
 		return err
 	}, Unguarded)
 	if err == nil || errors.Is(err, ErrIncomplete) {
 		w.acknowledged[created] = true
 	}
+}
+
+func (w *world) setMaxTTL(name string) {
+	_, _ = Change(context.Background(), w, func(m *Manifest) error {
+		if edited, err := m.Find(name); err == nil {
+			w.requested[edited] = true
+		}
+		return m.SetMaxTTL(name, 60)
+	}, Unguarded)
 }
 
 func (w *world) drop(name string) error {
@@ -241,13 +298,16 @@ func (w *world) writeDirectly(engines []engine, edit Edit) {
 	if edit(&next) != nil {
 		return
 	}
-	w.racedByAWriter = slices.DeleteFunc(next.Keys(), newest.has)
+	w.racedByAWriter = next.differences(newest)
 	w.mayConflict = w.mayConflict || len(engines) == 1
 	for i := range engines {
 		before := engines[i].manifest
 		dropped, accepts := engines[i].take(next)
 		if !accepts {
 			return
+		} else if i == 0 {
+			w.made(next, newest)
+			w.foreign = append(slices.Clone(w.foreign), next)
 		}
 		for _, k := range slices.Concat(dropped, slices.DeleteFunc(before.Keys(), next.has)) {
 			if !w.mayDrop[k] {
@@ -255,7 +315,7 @@ func (w *world) writeDirectly(engines []engine, edit Edit) {
 			}
 		}
 		for k := range next.Entries {
-			if !before.has(k) && w.record().changed[k] == 0 { // the manager no longer knows of a drop
+			if !before.has(k) && !w.record().hasChanged(k) { // the manager no longer knows of a drop
 				delete(w.acknowledged, k)
 			}
 		}
@@ -270,6 +330,28 @@ func (w *world) restart(e *engine) {
 	}
 }
 
+func (w *world) backUp() {
+	w.backup = nil
+	w.backup = w.clone()
+}
+
+// putBackOlderStore replaces the store with its backup. isRestore means that the manager is told,
+// which it isn't if somebody copies the store's file. What only the lost store knew is lost with it.
+func (w *world) putBackOlderStore(isRestore bool) {
+	w.store, w.stored, w.requested = w.backup.store, maps.Clone(w.backup.stored), maps.Clone(w.backup.requested)
+	if isRestore {
+		w.store, w.requested = AfterRestore(w.store), map[Key]bool{}
+	}
+	left := []Manifest{w.record().Manifest, w.engines[0].copy, w.engines[1].copy}
+	w.latest = slices.MaxFunc(left, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) })
+	w.foreign = slices.Concat(w.foreign, left)
+	clear(w.acknowledged) // what the servers have of it is now a direct write
+	w.mayConflict = w.mayConflict || w.isForked
+	for i := range w.engines {
+		w.engines[i].freed = slices.DeleteFunc(slices.Clone(w.engines[i].freed), func(Key) bool { return w.isForked })
+	}
+}
+
 // finish lets all changes stop, does what the manual says about conflicts and refusals, and checks
 // the result.
 func (w *world) finish(side int) {
@@ -277,7 +359,7 @@ func (w *world) finish(side int) {
 	err := Settle(context.Background(), w)
 	for try := 0; err != nil && try < 10; try++ {
 		if c := w.record().Conflict; c != nil {
-			w.checkf(w.mayConflict, "a needless conflict: %v", c)
+			w.checkf(w.mayConflict && (w.isForked || w.requested[c[0].Key] || w.requested[c[1].Key]), "a needless conflict: %v", c)
 			name := c[side].WithID()
 			if c[side].Dropped {
 				name = c[1].WithID()
@@ -300,97 +382,19 @@ func (w *world) finish(side int) {
 	}
 }
 
-type event struct {
-	name string
-	do   func(*world)
-}
-
-var (
-	requests = []event{
-		{"create s", func(w *world) { w.create("s") }},
-		{"create s.a", func(w *world) { w.create("s.a") }},
-		{"create s.b", func(w *world) { w.create("s.b") }},
-		{"drop s", func(w *world) { _ = w.drop("s") }},
-		{"drop s.a", func(w *world) { _ = w.drop("s.a") }},
-		{"settle", func(w *world) { _ = Settle(context.Background(), w) }},
-	}
-	directWrites = []event{
-		directWrite("create s.b on both", 0, 2, func(m *Manifest) error { return m.Create("s.b", 0) }),
-		directWrite("create s.x on both", 0, 2, func(m *Manifest) error { return m.Create("s.x", 0) }),
-		directWrite("create t on n1", 1, 2, func(m *Manifest) error { return m.Create("t", 0) }),
-		directWrite("create s.b on n1", 1, 2, func(m *Manifest) error { return m.Create("s.b", 0) }),
-		directWrite("drop s.a on both", 0, 2, func(m *Manifest) error { return m.Drop("s.a") }),
-		directWrite("drop s on n0", 0, 1, func(m *Manifest) error { return m.Drop("s") }),
-	}
-	faults = []event{
-		{"n0 goes down or returns", func(w *world) { w.engines[0].isDown, w.mayConflict = !w.engines[0].isDown, true }},
-		{"n1 goes down or returns", func(w *world) { w.engines[1].isDown, w.mayConflict = !w.engines[1].isDown, true }},
-		{"n1 restarts", func(w *world) { w.restart(&w.engines[1]); w.mayConflict = true }},
-		{"both restart", func(w *world) { w.restart(&w.engines[0]); w.restart(&w.engines[1]); w.mayConflict = true }},
-	}
-	leaderChanges = event{"the leader changes", func(w *world) { w.isLeaderGone, w.mayConflict = true, true }}
-)
-
-func directWrite(name string, from, to int, edit Edit) event {
-	return event{"directly " + name, func(w *world) { w.writeDirectly(w.engines[from:to], edit) }}
-}
-
-// explorer visits each state once for each number of events and surprises that are left.
-type explorer struct {
-	*testing.T
-
-	visited map[string]bool
-}
-
-func (x explorer) explore(w *world, history []string, events, surprises int) {
-	require.Empty(x, w.violation, "%q", history)
-	w.engines[0].successor, w.engines[1].successor = 0, 0
-	state := fmt.Sprint(events, surprises, string(w.store), w.engines, w.mayDrop, w.acknowledged, w.stored, w.mayConflict)
-	if x.visited[state] {
-		return
-	}
-	x.visited[state] = true
-	end := w.clone()
-	end.finish(len(x.visited) % 2)
-	require.Empty(x, end.violation, "%q, and then nothing", history)
-	if events == 0 {
-		return
-	}
-	for _, e := range slices.Concat(requests, directWrites, faults) {
-		next := w.clone()
-		e.do(next)
-		x.explore(next, append(history, e.name), events-1, surprises)
-	}
-	if surprises == 0 {
-		return
-	}
-	for _, request := range requests {
-		for _, surprise := range append(directWrites[:len(directWrites):len(directWrites)], leaderChanges) {
-			for step := 1; ; step++ {
-				next := w.clone()
-				next.surprise, next.steps = surprise.do, step
-				if request.do(next); next.surprise != nil {
-					break
-				}
-				next.isLeaderGone = false
-				name := fmt.Sprintf("%s, and at step %d %s", request.name, step, surprise.name)
-				x.explore(next, append(history, name), events-1, surprises-1)
-			}
-		}
-	}
-}
-
 // worldOf returns a world as an older release has left it.
 func worldOf(stored, onEngines Manifest) *world {
 	w := &world{
 		engines: [2]engine{{name: "n0", manifest: onEngines, copy: onEngines}, {name: "n1", manifest: onEngines, copy: onEngines}},
-		mayDrop: map[Key]bool{}, acknowledged: map[Key]bool{}, stored: map[Key]bool{},
+		mayDrop: map[Key]bool{}, acknowledged: map[Key]bool{}, stored: map[Key]uint64{}, requested: map[Key]bool{},
+		latest: onEngines, isForked: stored.UID >= onEngines.UID && !stored.Equal(onEngines),
 	}
+	w.backUp()
 	if stored.UID > 0 {
 		w.store = stored.Text()
 	}
 	for k := range stored.Entries {
-		w.acknowledged[k], w.stored[k] = true, true
+		w.acknowledged[k], w.stored[k] = true, stored.UID
 	}
 	return w
 }
@@ -404,25 +408,4 @@ func created(t *testing.T, names ...string) Manifest {
 		require.NoError(t, m.Create(name, 0))
 	}
 	return m
-}
-
-// The four sentences in the package's documentation hold after all short histories. One request may
-// be interrupted at any step, by a direct write or a change of leader.
-func TestAllShortHistoriesKeepThePromises(t *testing.T) {
-	t.Parallel()
-	agreed := created(t, "s", "s.a")
-	for name, w := range map[string]*world{
-		"a new bucket":                     worldOf(Default(0), Default(0)),
-		"a bucket with a collection":       worldOf(agreed, agreed),
-		"equal uids with other contents":   worldOf(agreed.Successor(), created(t, "s", "s.a", "s.restored")),
-		"the engines are ahead of a store": worldOf(Default(0), agreed),
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			x := explorer{t, map[string]bool{}}
-			x.explore(w, nil, long.Choose(2, 3), 1)
-			x.explore(w, nil, long.Choose(3, 4), 0)
-			t.Logf("%d states", len(x.visited))
-		})
-	}
 }

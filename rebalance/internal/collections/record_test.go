@@ -24,6 +24,19 @@ func TestTheStoredFormatIsKept(t *testing.T) {
 	assert.False(t, r.IsOn("n1"))
 }
 
+func TestTheFieldsOfRelease13AreKept(t *testing.T) {
+	text, err := os.ReadFile("testdata/record1_direct.json")
+	require.NoError(t, err)
+	r, err := ParseRecord(text)
+	require.NoError(t, err)
+	assert.JSONEq(t, string(text), string(r.stored()))
+	assert.Equal(t, uidRange{After: 2, UpTo: 4}, r.direct)
+	assert.Equal(t, map[Key]change{
+		{Name: "_default.carts", ID: 8}:  {uid: 5},
+		{Name: "_default.items", ID: 11}: {uid: 4, created: 4, isDirect: true},
+	}, r.changed)
+}
+
 func TestTheRecordIsBoundedWhileAServerIsDown(t *testing.T) {
 	w := worldOf(Default(0), Default(0))
 	w.engines[1].isDown = true

@@ -26,6 +26,9 @@ func collectionProblems(doc store.BucketDoc) (problems []string, ways []cluster.
 	}
 	problems = append(problems, fmt.Sprintf("its collections are in conflict, so they can't change and no active may move: %v", c))
 	ways = append(ways, cluster.Remedy(advice.SaveConflictingCollections(doc.Name)))
+	if c.HasDroppedScope() {
+		return problems, append(ways, cluster.Remedy(advice.DropOrphanedCollection(doc.Name, c[1].WithID())))
+	}
 	for i, v := range c {
 		switch {
 		case c.CanKeep(1 - i):
