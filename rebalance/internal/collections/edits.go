@@ -20,6 +20,8 @@ type RefusedError struct {
 	Field string
 	// Reason is worded as in Couchbase Server where SDKs recognise the error by its text.
 	Reason string
+	// Cause is the error that Reason describes, if callers may need its type.
+	Cause error
 }
 
 // Kind says why a change was refused.
@@ -39,6 +41,8 @@ func (e *RefusedError) Error() string {
 	}
 	return e.Field + ": " + e.Reason
 }
+
+func (e *RefusedError) Unwrap() error { return e.Cause }
 
 // Is makes a missing scope or collection match [store.ErrNotFound].
 func (e *RefusedError) Is(target error) bool { return e.Kind == Missing && target == store.ErrNotFound }

@@ -185,6 +185,17 @@ func TestRandomLongHistoriesKeepThePromises(t *testing.T) {
 	}
 }
 
+func TestOneManifestMayDropAndCreateSeveralEntries(t *testing.T) {
+	w := play(t, worldOf(created(t, "s"), created(t, "s")), "directly create s.x on both", "n1 goes down or returns")
+	w.writeDirectly(w.engines[:1], func(m *Manifest) error {
+		_, err := Restore{Drop: []string{"s.x"}, Add: []Addition{{Name: "s.a"}, {Name: "t.a"}, {Name: "t.b"}, {Name: "u.a"}}}.Apply(m)
+		return err
+	})
+	w.finish(0)
+	assert.Empty(t, w.violation)
+	assert.NotContains(t, w.record().Names(), uint32(9))
+}
+
 func TestALaggingServerDoesNotBringBackAnEarlierLimit(t *testing.T) {
 	w := play(t, worldOf(created(t, "s", "s.a"), created(t, "s", "s.a")), "the store is backed up", "edit s.a", "n1 goes down or returns")
 	w.writeDirectly(w.engines[:1], func(m *Manifest) error { return m.SetMaxTTL("s.a", 0) })

@@ -112,10 +112,28 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 		return nil
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
+	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
+		return nil // they must have begun before the other manifest was made
+	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
 		isAsOld := func(theirs Key) bool { return theirs.IsScope() == k.IsScope() && theirs.ID <= k.ID }
 		return w.has(k) || slices.ContainsFunc(onlyTheirs, isAsOld)
 	})
+}
+
+// stepsToCreate returns how many manifests it took at least to create some entries. One manifest may
+// create many collections, but it gives them consecutive IDs.
+func stepsToCreate(keys []Key) (steps uint64) {
+	ids := map[uint32]bool{}
+	for _, k := range keys {
+		ids[k.ID] = true
+	}
+	for _, k := range keys {
+		if !k.IsScope() && !ids[k.ID-1] {
+			steps++
+		}
+	}
+	return steps
 }
 
 // merged merges the servers' direct writes into the stored manifest.

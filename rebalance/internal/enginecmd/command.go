@@ -37,6 +37,8 @@ type Order struct {
 	// Name identifies the command to agents. Answer is a pointer that receives the answer.
 	Name            string
 	Command, Answer any
+	// Changes is as in [Kind].
+	Changes bool
 	// Exclusive means that the command waits for the previous exclusive command on the bucket, even
 	// if the caller of that command has gone.
 	Exclusive bool
@@ -57,7 +59,7 @@ func Ask[R any](ctx context.Context, send Send, limit time.Duration, node, bucke
 	}
 	k := kindOf(c)
 	err = send(ctx, node, bucket, Order{
-		Name: k.Name, Command: c, Answer: &answer, Exclusive: k.Exclusive,
+		Name: k.Name, Command: c, Answer: &answer, Changes: k.Changes, Exclusive: k.Exclusive,
 		Do: func(ctx context.Context, at Engine) (err error) {
 			answer, err = c.Do(ctx, at)
 			return err

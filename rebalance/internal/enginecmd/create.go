@@ -23,6 +23,8 @@ import (
 type Create struct {
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
+	// HasManifest means that Config includes the bucket's collections. Only the manager needs it.
+	HasManifest bool `json:"-"`
 }
 
 // Created is the answer to [Create].

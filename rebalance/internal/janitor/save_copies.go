@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -47,6 +48,9 @@ func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, v
 		return err
 	}
 	p := j.Parts
+	if err := p.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil { // Save isn't a worker's command, so nothing else checks it
+		return err
+	}
 	saved, err := saver{p}.send(ctx, node, workercmd.Save{Bucket: doc.Name, Prune: tails})
 	if saved.Pruned != nil {
 		p.Log.With("part", "janitor", "bucket", doc.Name).Warn("unreadable_documents_deleted", "node", node,

@@ -192,7 +192,7 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	if err != nil {
 		return enginecmd.Created{}, err
 	}
-	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)}
+	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config), HasManifest: collections != ""}
 	complete := order
 	complete.Config = oneWarmUpTaskPerShard + refuseFutureCAS + order.Config
 	created, err := enginecmd.CreateBucket(ctx, send, node, complete)
@@ -208,13 +208,15 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 // A node that isn't a server of the bucket gets the list when it joins. Until then it may have old
 // active copies, which would record the new collections and so diverge. A server that has
 // missed a change gets it later too, because the list could drop what a direct write has created.
+// For the same reason, no node gets the list while the bucket is held.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	name := c.members.OwnName(node)
 	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, name) {
 		return "", catalog.IgnoreNotFound(err)
 	}
-	if record, unreadable := collections.ParseRecord(doc.Collections); unreadable == nil && record.IsOn(name) {
+	record, unreadable := collections.ParseRecord(doc.Collections)
+	if unreadable == nil && record.IsOn(name) && c.guard.Pass(ctx, Change, bucket, "") == nil {
 		return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(record.Text()) + ";", nil
 	}
 	return "", nil // the announcer sends it, or logs why not

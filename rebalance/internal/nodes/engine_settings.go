@@ -85,7 +85,7 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 		if step(stored) == stored {
 			continue
 		}
-		if err := c.guard.Pass(ctx, restoreQuota, bucket, node); err != nil { // an outdated store may know another bucket by this name
+		if err := c.guard.Pass(ctx, Configure, bucket, node); err != nil { // an outdated store may know another bucket by this name
 			return err
 		}
 		err := c.Change(ctx, bucket, func(config *StoredConfig) {
@@ -146,7 +146,7 @@ func (c *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Runni
 	if err != nil || !engine.hasKindOf(config) || len(settings.Corrections(config, engine.stats, cluster.BucketSettings{})) == 0 {
 		return err
 	}
-	if err := c.guard.Pass(ctx, restoreQuota, at.bucket, at.node); err != nil { // an adoption will read the engine's settings
+	if err := c.guard.Pass(ctx, Configure, at.bucket, at.node); err != nil { // an adoption will read the engine's settings
 		return err
 	}
 	if err := c.Correct(ctx, at.bucket, at.node, cluster.BucketSettings{}); err != nil {

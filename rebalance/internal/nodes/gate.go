@@ -9,7 +9,8 @@ import (
 // A node may have to be left alone because it is down, its KV engine belongs to another cluster, it
 // has a newer map than the store, it still has flushed documents, or it has served another bucket
 // of the same name. Which of these matter depends on the purpose for which the node is used. This
-// file is the only place that decides it.
+// file is the only place that decides it. A command that changes a bucket must also pass the checks
+// in gate_commands.go, whatever its sender's purpose.
 
 // Purpose is a reason to use a node, or all nodes of a bucket, together with the checks that must
 // pass first. testdata/gate lists the results for every purpose.
@@ -33,8 +34,7 @@ var (
 	Survey = Purpose{engine: unlessForeign, up: true}
 	// Adopt reads the state of nodes that may still belong to another cluster.
 	Adopt = Purpose{}
-	// Publish is for the publisher, which checks each map and list itself: see
-	// [Guard.ForPublisher].
+	// Publish is for the publisher, which checks the node itself: see [Guard.ForPublisher].
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
@@ -42,7 +42,7 @@ var (
 	Adjust = Erase
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
-	// Change changes which nodes have a bucket's copies.
+	// Change changes a bucket's copies or collections.
 	Change = Purpose{store: ifConfirmed}
 	// create creates a bucket on a node.
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
@@ -60,13 +60,15 @@ var (
 	// Leave removes our identity from the engine of a former member.
 	Leave = Purpose{engine: unlessForeign}
 
-	// restoreQuota applies the stored quota to a node automatically, rather than on request.
-	restoreQuota = Purpose{store: unlessNewer}
+	// Configure changes a bucket's settings, in the store or on a node.
+	Configure = Purpose{store: unlessNewer}
+	// whileHeld is for the few commands that a held bucket may get.
+	whileHeld = Purpose{}
 
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
-	// changeCopies is for the bucket worker's other commands. Everything else was checked when the
-	// epoch began.
+	// changeCopies is for the bucket worker's other commands. The engine was checked when the epoch
+	// began.
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}

@@ -21,7 +21,8 @@ var purposes = map[string]Purpose{
 	"create": create, "erase": Erase, "demote": demote, "demote-beside": demoteBeside,
 	"quiesce": quiesce, "take-over": TakeOver, "leave": Leave,
 	"start-agent": startAgent, "begin-epoch": beginEpoch, "command": changeCopies,
-	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse, "restore-quota": restoreQuota,
+	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse, "configure": Configure,
+	"while-held": whileHeld,
 }
 
 // question is a fact about a node, with all its values.

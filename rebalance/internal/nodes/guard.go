@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -58,8 +59,33 @@ func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 		if err := g.Problem(p, bucket, node); err != nil {
 			return err
 		}
-		return g.send(ctx, node, bucket, o)
+		return g.sendUnlessHeld(ctx, node, bucket, o)
 	}
+}
+
+// sendUnlessHeld is the only way to an engine. It refuses to change a bucket that is held.
+func (g *Guard) sendUnlessHeld(ctx context.Context, node, bucket string, o enginecmd.Order) error {
+	if o.Changes && bucket != "" {
+		if err := g.passChange(ctx, bucket, o.Command); err != nil {
+			return err
+		}
+	}
+	return g.send(ctx, node, bucket, o)
+}
+
+// passChange returns an error if a bucket must not get a command that changes it. A bucket that
+// isn't in the store is being created or deleted, so the store can't be outdated about it.
+func (g *Guard) passChange(ctx context.Context, bucket string, command any) error {
+	return catalog.IgnoreNotFound(g.Pass(ctx, purposeOfChange(command), bucket, ""))
+}
+
+// Hold returns the reason if a bucket is known to be held, and its workers must therefore not get
+// the command. It doesn't block, so a process may call it.
+func (g *Guard) Hold(bucket string, c workercmd.Command) error {
+	if workercmd.SpecOf(c).Read {
+		return nil
+	}
+	return g.Problem(purposeOfChange(c), bucket, "")
 }
 
 // collectFacts collects the information that a purpose needs.

@@ -85,18 +85,20 @@ type Nodes struct {
 	Durable   DurableReplicas
 	Reported  Reported
 
-	// send bypasses the guard, so other packages only get it from [Guard.SendFor].
+	// send only checks that a bucket isn't held, so other packages only get it from [Guard.SendFor].
 	send enginecmd.Send
 }
 
-// New assembles the parts. send sends commands to the engines.
+// New assembles the parts. unguarded sends commands to the engines.
 //
 // There are two dependency cycles, because the guard gathers the facts that it lacks, and that work
 // has to pass the guard too. Staleness may have to create a bucket, so that the engine loads its
 // copies; and the eraser ends replications through Workers. So the guard is allocated first and
 // filled in last.
-func New(o Options, send enginecmd.Send) *Nodes {
-	n := &Nodes{Options: o, Guard: new(Guard), Reported: Reported{known: map[bucketOn]*report{}}, send: send}
+func New(o Options, unguarded enginecmd.Send) *Nodes {
+	guard := new(Guard)
+	send := guard.sendUnlessHeld
+	n := &Nodes{Options: o, Guard: guard, Reported: Reported{known: map[bucketOn]*report{}}, send: send}
 	bucketLocks := new(enginecmd.KeyedLock)
 	toWatcher := func(msg any) { o.System.Whereis(WatcherName).Cast(msg) }
 
@@ -131,7 +133,7 @@ func New(o Options, send enginecmd.Send) *Nodes {
 		leadership: o.Leadership, guard: n.Guard, engines: n.Engines, hangUp: o.HangUp,
 		send: send, limits: o.Limits, log: o.Log, round: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{},
 	}
-	*n.Guard = Guard{health: o.Health, engines: n.Engines, staleness: n.Staleness, eraser: n.Eraser, send: send, limits: o.Limits}
+	*n.Guard = Guard{health: o.Health, engines: n.Engines, staleness: n.Staleness, eraser: n.Eraser, send: unguarded, limits: o.Limits}
 	return n
 }
 

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
@@ -93,6 +95,9 @@ func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 
 // ask is [Staleness.Check], but also fails if the copies have not been compared yet.
 func (s *Staleness) ask(ctx context.Context, bucket string) error {
+	if _, err := s.buckets.Look(ctx, bucket); err != nil {
+		return err
+	}
 	if err := s.Check(ctx, bucket); err != nil {
 		return err
 	}
@@ -134,13 +139,33 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	}
 	staleness.judge(stored, ask, answers, before)
 	if staleness.hold == nil && stored.restored && staleness.compared {
-		if err := s.buckets.Confirm(ctx, bucket); err != nil {
+		if err := s.Confirm(ctx, bucket); err != nil {
 			return err
 		}
 	}
 	hold := staleness.hold // read before add, after which other goroutines may change age
 	s.add(bucket, staleness)
 	return hold
+}
+
+// Confirm records that a restored bucket is fit for use, because its nodes have no newer map, or
+// because it has been adopted. It does nothing to other buckets.
+func (s *Staleness) Confirm(ctx context.Context, bucket string) error {
+	copied, err := s.buckets.Copied(ctx)
+	if _, isRestored := copied[bucket]; err != nil || !isRestored {
+		return err
+	}
+	doc, err := s.buckets.Get(ctx, bucket)
+	if err == nil && !bytes.Equal(doc.Collections, collections.AfterRestore(doc.Collections)) {
+		_, err = s.buckets.Update(ctx, bucket, func(d *store.BucketDoc) error {
+			d.Collections = collections.AfterRestore(d.Collections)
+			return nil
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return s.buckets.Confirm(ctx, bucket)
 }
 
 // snapshot returns a copy of what is known about a bucket, without the last verdict. If that
@@ -239,7 +264,7 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 	}
 	hold := cmp.Or(strayActive(doc, active), foreignActive(doc, answers))
 	if hold == nil {
-		if err := s.buckets.Confirm(ctx, doc.Name); err != nil {
+		if err := s.Confirm(ctx, doc.Name); err != nil {
 			return err
 		}
 	}

@@ -29,6 +29,9 @@ type storedMap struct {
 // judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node
 // had newer state.
 func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
+	if before != nil && before.Published != (store.Version{}) {
+		stored.version = before.Stored // writes to the store don't bring it up to date
+	}
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
@@ -50,11 +53,19 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 		s.hold = newest
 	case before != nil && slices.Contains(silent, before.Node):
 		s.hold = before // a node's silence doesn't disprove its last answer
+	case before != nil && hasForgottenItsMap(before, answers):
+		s.hold = before // nor does its restart
 	case stored.restored && len(silent) > 0:
 		s.hold = &cluster.StoreUnconfirmedError{Bucket: stored.bucket, Nodes: silent}
 	case len(s.answered) == 0 && len(silent) > 0:
 		s.hold = ErrNobodyAnswered
 	}
+}
+
+// hasForgottenItsMap reports whether the node that had a newer map now has none.
+func hasForgottenItsMap(older *cluster.StoreOlderError, answers map[string]publish.Published) bool {
+	now, hasAnswered := answers[older.Node]
+	return older.Published != (store.Version{}) && hasAnswered && now.Name == ""
 }
 
 // checkSwappedAddresses returns an error if engines have swapped addresses. For each active vbucket

@@ -321,7 +321,7 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 // setQuota applies the stored quota to the node. It leaves the node's quota unchanged while the
 // store is known to be outdated, because an adoption reads the quota from the node.
 func (w *nodeWatch) setQuota(ctx context.Context) error {
-	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
+	if err := w.guard.Pass(ctx, Configure, w.bucket, w.node); err != nil {
 		return err
 	}
 	return w.creator.RestoreQuota(ctx, w.bucket, w.node)

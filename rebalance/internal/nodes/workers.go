@@ -132,6 +132,11 @@ func (w *Workers) Ask(ctx context.Context, timeout time.Duration, bucket, node s
 	if err := w.guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
 		return nil, err
 	}
+	if !workercmd.SpecOf(r).Read {
+		if err := w.guard.passChange(ctx, bucket, r); err != nil {
+			return nil, err
+		}
+	}
 	ctx, done := w.health.While(ctx, node)
 	defer done()
 	_, admits := r.(workercmd.EnableTraffic)

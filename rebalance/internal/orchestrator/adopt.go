@@ -78,7 +78,7 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := a.save(ctx, doc); err != nil {
 		return err
 	}
-	if err := a.Buckets.Confirm(ctx, a.bucket); err != nil {
+	if err := a.Staleness.Confirm(ctx, a.bucket); err != nil {
 		return err
 	}
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)

@@ -284,8 +284,12 @@ func (c *Control) editWarnings(
 	return warnings, nil
 }
 
-// checkEdit refuses an edit that is invalid, or that would let documents expire without consent.
+// checkEdit refuses an edit that is invalid, or that would let documents expire without consent. It
+// also refuses to edit a bucket that is held, because the adoption takes the settings from the nodes.
 func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) error {
+	if err := c.Guard.Pass(ctx, nodes.Configure, doc.Name, ""); err != nil {
+		return err
+	}
 	before, err := c.Creator.Config(ctx, doc.Name)
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -46,8 +47,19 @@ func (p *Publisher) AwaitTurn(ctx context.Context, bucket string) (Turn, error) 
 }
 
 // Change is [collections.Change] for the bucket's servers.
+//
+// A held bucket gets no change. But applications often create their collections at each start, and
+// expect to hear that they exist. So a request that would fail anyway gets its usual error.
 func (t Turn) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
-	return collections.Change(ctx, t.publisher.forClient(t.bucket), edit, guard)
+	m := t.publisher.forClient(t.bucket)
+	hold := m.checkNotHeld(ctx)
+	if hold == nil {
+		return collections.Change(ctx, m, edit, guard)
+	}
+	if current, err := t.publisher.Manifest(ctx, t.bucket); err == nil {
+		return 0, cmp.Or(edit(new(current.Successor())), hold)
+	}
+	return 0, hold
 }
 
 // ShareManifest is [Publisher.ShareManifest] for a caller that has the turn.
@@ -92,7 +104,19 @@ func (p *Publisher) NewConflict(bucket string) *collections.Conflict {
 
 // Manifest returns the newest manifest of a bucket's collections.
 func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Manifest, error) {
-	return collections.Current(ctx, p.forClient(bucket))
+	return collections.Current(ctx, readOnly{p.forClient(bucket)})
+}
+
+// readOnly is a [collections.Bucket] that can also be read while it is held.
+type readOnly struct{ *manifests }
+
+// Load ignores the record of an outdated store, which may be that of an earlier bucket.
+func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []string, err error) {
+	r, servers, err = m.load(ctx)
+	if err == nil && errors.As(m.Guard.Bucket(ctx, m.bucket), new(*cluster.StoreOlderError)) {
+		r, err = collections.ParseRecord(nil)
+	}
+	return r, servers, err
 }
 
 // forClient doesn't wait for nodes that are known to be dead, since that would hold up the queue.
@@ -114,7 +138,25 @@ type manifests struct {
 	doc store.BucketDoc
 }
 
+// checkNotHeld refuses a bucket whose stored manifest may be outdated. The guard would stop the
+// writes to the nodes in any case, but the store mustn't get a change that can't be sent.
+func (m *manifests) checkNotHeld(ctx context.Context) error {
+	hold := m.Guard.Bucket(ctx, m.bucket)
+	if hold == nil || errors.Is(hold, store.ErrNotFound) || ctx.Err() != nil {
+		return hold
+	}
+	reason := fmt.Sprintf("the collections can't be changed while the bucket is held: %v", hold)
+	return &collections.RefusedError{Kind: collections.Temporary, Reason: reason, Cause: hold}
+}
+
 func (m *manifests) Load(ctx context.Context) (r collections.Record, servers []string, err error) {
+	if err := m.checkNotHeld(ctx); err != nil {
+		return r, nil, err
+	}
+	return m.load(ctx)
+}
+
+func (m *manifests) load(ctx context.Context) (r collections.Record, servers []string, err error) {
 	if m.doc, err = m.Buckets.Get(ctx, m.bucket); err != nil {
 		return r, nil, err
 	}
@@ -125,6 +167,9 @@ func (m *manifests) Load(ctx context.Context) (r collections.Record, servers []s
 }
 
 func (m *manifests) Save(ctx context.Context, record []byte) error {
+	if err := m.checkNotHeld(ctx); err != nil {
+		return err
+	}
 	saved, err := m.Buckets.Update(ctx, m.bucket, func(d *store.BucketDoc) error {
 		switch {
 		case d.UUID != m.doc.UUID:

@@ -21,6 +21,8 @@ type noGuard struct{ Guard }
 
 func (noGuard) Node(string) error { return nil }
 
+func (noGuard) Bucket(context.Context, string) error { return nil }
+
 // A client changes the collections after the node's manifest was read, but before its copy was. The
 // copy then seems to refer to a manifest that has been lost.
 func TestAConcurrentChangeIsNotMistakenForALostManifest(t *testing.T) {

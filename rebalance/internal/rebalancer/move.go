@@ -263,9 +263,15 @@ func (m *runningMove) announceStep(c *actors.Context, step cluster.Step) {
 	m.Events.Publish(event)
 }
 
+// ask sends a command to a worker, whose answer arrives as an [actors.Response]. A hold may have
+// begun since the rebalance checked the bucket, and the command then fails without being sent.
 func (env moveEnv) ask(c *actors.Context, e move.Ask) {
+	if hold := env.Guard.Hold(env.bucket, e.Command); hold != nil {
+		c.Send(c.Self(), actors.Response{Tag: e.ID, Err: hold})
+		return
+	}
 	command := e.Command
-	if e.Next != nil {
+	if e.Next != nil && env.Guard.Hold(env.bucket, e.Next) == nil {
 		command = workercmd.Ahead{Command: e.Command, Next: e.Next}
 	}
 	c.Request(env.Router.Worker(env.bucket, e.Node), requestBackstop, command, e.ID)
