@@ -140,23 +140,19 @@ func progressOn(s streams) backup.Progress {
 // conclude prints a command's result and error, and returns the exit status. With asJSON, both are
 // in one object. The result is only printed if begun is true.
 func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
-	answer := map[string]any{}
+	answer, status := map[string]any{}, exitComplete
 	if begun {
 		answer[name] = result
-		if !asJSON {
-			show(console.New(s.out, isTerminal(s.out)), result)
-		}
 	}
-	status := exitComplete
 	if err != nil {
 		status = exitFailed
 		_, answer["error"] = serve.NewProblem(err)
-		if !asJSON {
-			fail(errors.New(printable.Text(err.Error())), status, s)
-		}
 	}
-	if asJSON {
-		printJSON(s.out, answer)
+	if begun || asJSON {
+		printResult(s, asJSON, answer, func(screen *console.Console, _ map[string]any) { show(screen, result) })
+	}
+	if err != nil && (!asJSON || s.outputError() != nil) {
+		fail(errors.New(printable.Text(err.Error())), status, s)
 	}
 	return status
 }
@@ -312,7 +308,7 @@ func (c *backupShowCommand) run(s streams) int {
 	}
 	ctx, done := interruptible(s)
 	defer done()
-	if err := backup.Show(ctx, from, s.out); err != nil {
+	if err := backup.Show(ctx, from, s.out); err != nil && s.outputError() == nil {
 		return conclude[any](s, c.JSON, "", nil, false, nil, err)
 	}
 	return exitComplete

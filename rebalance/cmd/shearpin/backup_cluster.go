@@ -56,7 +56,7 @@ func (c *backupCreateClusterCommand) validate() error {
 func (c *backupCreateClusterCommand) run(s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterBackedUp,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Created], error) {
-			return job.Create(ctx, c.manager().configFile(), c.schedule())
+			return job.Create(ctx, c.manager().choice().file, c.schedule())
 		})
 }
 

@@ -305,6 +305,13 @@ type bucketsAdoptCommand struct {
 	Standalone bool     `help:"Work without a running manager: open the store named in the --config file."`
 }
 
+func (c *bucketsAdoptCommand) validate() error {
+	if c.Standalone && slices.Contains(c.typed, "--control") {
+		return badFlag("--standalone", "true", "needs --config, and cannot be combined with --control")
+	}
+	return c.managerFlags.validate()
+}
+
 func (c *bucketsAdoptCommand) run(s streams) int {
 	if c.Standalone {
 		return c.status(c.standalone(s), s)
@@ -357,6 +364,6 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	if err != nil {
 		return err
 	}
-	printAnswer(&c.managerFlags, s, adopted, c.show)
+	printResult(s, c.JSON, adopted, c.show)
 	return nil
 }

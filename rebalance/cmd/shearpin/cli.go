@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -18,7 +18,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
-	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -37,6 +36,9 @@ type streams struct {
 	in       io.Reader
 	out, err io.Writer
 	signals  chan os.Signal
+	// cluster is what questions and results call the cluster. It is only set for a command that
+	// deletes or overwrites data.
+	cluster *clusterName
 }
 
 // commandLine is the grammar that kong parses into.
@@ -101,6 +103,8 @@ type commandLine struct {
 	// name, such as "nodes add". Both may be empty.
 	chosen command
 	name   string
+	// typed lists the flags on the command line, and empty those of them that have an empty value.
+	typed, empty []string
 }
 
 // command is one of the program's commands.
@@ -141,11 +145,15 @@ func run(args []string, s streams) int {
 	if len(args) > 0 && args[0] == completeName {
 		return complete(args[1:], s)
 	}
+	s = s.checked()
 	s.args = asFlags(args)
 	var cmd commandLine
 	status, done, err := parse(&cmd, s.args, s)
-	if done {
-		return status
+	if done || s.outputError() != nil { // the parser only prints the help and the version
+		return s.exitStatus(status, reads)
+	}
+	if err == nil {
+		err = cmd.checkEmptyFlags()
 	}
 	if err == nil {
 		err = cmd.chosen.validate()
@@ -153,7 +161,26 @@ func run(args []string, s streams) int {
 	if err != nil {
 		return usageError(err, cmd.name, s)
 	}
-	return cmd.chosen.run(s)
+	return cmd.run(s)
+}
+
+// run runs a valid command line, with the guards that its effect calls for.
+func (c *commandLine) run(s streams) int {
+	e := effectOf(c.chosen)
+	if e == serves || e == handsOver {
+		// A service matters more than its log. And a node that has handed over is out of its
+		// buckets, so the reboot that waits for the exit status has to follow.
+		outliveReaders()
+		return c.chosen.run(s.unchecked())
+	}
+	var err error
+	switch s.cluster, err = c.settleCluster(s); {
+	case errors.Is(err, errInterrupted):
+		return s.exitStatus(reportError(err, exitFailed, wantsJSON(s.args), s), reads)
+	case err != nil:
+		return s.exitStatus(reportError(err, exitUsage, wantsJSON(s.args), s), reads)
+	}
+	return s.exitStatus(c.chosen.run(s), e)
 }
 
 // asFlags turns the commands "version" and "help COMMAND", which many programs have, into the
@@ -229,8 +256,9 @@ func (c *commandLine) choose(parsed *kong.Context) {
 	node := parsed.Selected()
 	c.name = strings.TrimPrefix(node.FullPath(), "shearpin ")
 	c.chosen, _ = node.Target.Addr().Interface().(command)
+	c.typed, c.empty = typedFlags(parsed)
 	if flags, ok := c.chosen.(interface{ setTyped(flags []string) }); ok {
-		flags.setTyped(typedFlags(parsed))
+		flags.setTyped(c.typed)
 	}
 }
 
@@ -274,16 +302,6 @@ func withoutGoTypes(err error) error {
 	return errors.New(text)
 }
 
-// typedFlags lists the flags on the command line.
-func typedFlags(parsed *kong.Context) (flags []string) {
-	for _, part := range parsed.Path {
-		if part.Flag != nil && !part.Resolved {
-			flags = append(flags, "--"+part.Flag.Name)
-		}
-	}
-	return flags
-}
-
 // grammar builds the parser; flags such as --help call exit.
 func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kong.Kong, error) {
 	return kong.New(cmd, append(more,
@@ -292,6 +310,7 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 		kong.Help(help),
 		kong.Writers(s.out, s.err),
 		kong.Exit(exit),
+		kong.PostBuild(unsetEmptyVariables),
 		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration)),
 		kong.WithHyphenPrefixedParameters(true),
 		kong.Vars{"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", ")},
@@ -368,9 +387,10 @@ func fail(err error, status int, s streams) int {
 	return status
 }
 
-// finish prints err, if there is one, and returns the exit status for it.
+// finish prints err, if there is one, and returns the exit status for it. An error of standard
+// output is left to [streams.exitStatus].
 func finish(err error, s streams) int {
-	if err != nil {
+	if err != nil && !errors.Is(err, s.outputError()) {
 		return fail(err, exitFailed, s)
 	}
 	return exitComplete
@@ -380,29 +400,26 @@ func finish(err error, s streams) int {
 var errInterrupted = errors.New("interrupted")
 
 // interruptible returns a context that is cancelled by the next signal. Call done when the command
-// has finished.
+// has finished. Once done returns, a signal has either cancelled the context, or is left for the
+// next reader.
 func interruptible(s streams) (ctx context.Context, done func()) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
-	go func() {
+	finished := make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() {
 		select {
 		case <-s.signals:
 			interrupt(errInterrupted)
-		case <-ctx.Done():
+		case <-finished:
+			interrupt(nil)
 		}
-	}()
-	return ctx, func() { interrupt(nil) }
+	})
+	return ctx, sync.OnceFunc(func() {
+		close(finished)
+		watching.Wait()
+	})
 }
 
 // shutdownTimeout is how long cleaning up may take after a signal. Then the program exits
 // regardless, so that it never hangs. It also bounds single requests that no signal cancels.
 const shutdownTimeout = 20 * time.Second
-
-// printJSON writes v as one line.
-func printJSON(w io.Writer, v any) {
-	line, err := json.Marshal(v)
-	if err != nil {
-		// Only our own types get here, and all of them can be encoded.
-		panic(err)
-	}
-	fmt.Fprintln(w, printable.JSON(line))
-}

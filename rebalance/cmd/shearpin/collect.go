@@ -68,9 +68,9 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 	var secrets []string
 	parts := []collect.Part{{Name: "command/version.txt", Write: func(_ context.Context, w io.Writer) error { return serve.Version(w) }}}
 	var file *config.Config
-	if c.Control == "" || c.Config != "" {
+	if path := c.choice().file; path != "" {
 		var err error
-		file, err = config.Load(c.configFile())
+		file, err = config.Load(path)
 		parts = append(parts, collect.Part{Name: "command/configuration.yaml", Write: func(_ context.Context, w io.Writer) error {
 			if err != nil {
 				return err // safe to include: the error quotes no values

@@ -16,6 +16,11 @@ type confirmation struct {
 	Yes bool `help:"Do it without asking."`
 }
 
+// confirming is a command that has a [confirmation].
+type confirming interface{ needsConfirmation() }
+
+func (*confirmation) needsConfirmation() {}
+
 var errNotConfirmed = errors.New("not confirmed; nothing has changed")
 
 // ask sends a request. If the manager requires confirmation, the user has to type the name of the
@@ -25,6 +30,9 @@ func (c *confirmation) ask(ctx context.Context, name string, json bool, s stream
 	var problem *client.Problem
 	if !errors.As(err, &problem) || problem.Code != client.CodeNotConfirmed {
 		return err
+	}
+	if s.cluster != nil {
+		problem.Text = fmt.Sprintf("in %s: %s", s.cluster, problem.Text)
 	}
 	if json || !isTerminal(s.in) {
 		problem.Text += "; --yes does it"

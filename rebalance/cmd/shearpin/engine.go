@@ -188,7 +188,7 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		defer done()
 		err = engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
 	case isFirstProcess:
-		signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE) // the container would end with this process
+		signal.Ignore(syscall.SIGHUP) // the container would end with this process
 		status, err = engine.RunAsChild(context.Background(), s.signals, s.err)
 	default:
 		err = become(engine, s)

@@ -29,6 +29,9 @@ func (c *eventsCommand) run(s streams) int {
 			default:
 				screen.Event(event)
 			}
+			if s.outputError() != nil {
+				break
+			}
 		}
 		return nil
 	})

@@ -19,7 +19,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
@@ -116,7 +115,7 @@ func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.C
 
 // configuredOptions returns the options with which the configuration's manager reaches its nodes.
 func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options, err error) {
-	file, err := config.Load(f.manager().configFile())
+	file, err := config.Load(f.manager().choice().file)
 	if err != nil {
 		return o, err
 	}
@@ -230,7 +229,7 @@ func (f *documentFlags) explain(err error) error {
 // request sends one request to the document's active node, and returns the exit status. send gets
 // the key as it is sent.
 func (f *documentFlags) request(
-	s streams, send func(ctx context.Context, bucket *route.Client, key string) (kv.Item, error), show func(documentJSON, []byte) error,
+	s streams, send func(ctx context.Context, bucket *route.Client, key string) (kv.Item, error), show func(documentJSON, []byte),
 ) int {
 	if hasInvalidUTF8(s.args) {
 		return fail(errors.New("arguments must be UTF-8; pass binary values on standard input"), exitUsage, s)
@@ -258,7 +257,7 @@ func (f *documentFlags) request(
 	if err == nil {
 		doc := documentJSON{Key: f.Key, VB: m.VBucketOf(f.Key), CAS: item.CAS, Flags: item.Flags}
 		doc.Node, _ = m.Active(doc.VB)
-		err = show(doc, item.Value)
+		show(doc, item.Value)
 	}
 	return (&managerFlags{JSON: f.JSON}).status(err, s)
 }
@@ -271,7 +270,7 @@ func (c *getCommand) run(s streams) int {
 		})
 		return item, err
 	}
-	return c.request(s, get, func(doc documentJSON, value []byte) (err error) {
+	return c.request(s, get, func(doc documentJSON, value []byte) {
 		switch {
 		case c.JSON && utf8.Valid(value):
 			doc.Text = new(string(value))
@@ -280,11 +279,10 @@ func (c *getCommand) run(s streams) int {
 			doc.Bytes = value
 			printJSON(s.out, doc)
 		case isTerminal(s.out): // the value is untrusted, so escape it
-			_, err = fmt.Fprintln(s.out, printable.Text(strings.ToValidUTF8(strings.TrimSuffix(string(value), "\n"), "\uFFFD")))
+			fmt.Fprintln(s.out, printable.Text(strings.ToValidUTF8(strings.TrimSuffix(string(value), "\n"), "\uFFFD")))
 		default:
-			_, err = s.out.Write(value)
+			fmt.Fprintf(s.out, "%s", value)
 		}
-		return err
 	})
 }
 
@@ -304,13 +302,8 @@ func (c *setCommand) run(s streams) int {
 			return err
 		})
 		return item, err
-	}, func(doc documentJSON, value []byte) error {
-		if c.JSON {
-			printJSON(s.out, doc)
-		} else {
-			console.New(s.out, false).Step(fmt.Sprintf("wrote %d bytes to vb %d on %s", len(value), doc.VB, doc.Node))
-		}
-		return nil
+	}, func(doc documentJSON, value []byte) {
+		printResult(s, c.JSON, doc, fixedText[documentJSON]("wrote %d bytes to vb %d on %s", len(value), doc.VB, doc.Node))
 	})
 }
 

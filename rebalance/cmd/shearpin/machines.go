@@ -45,7 +45,9 @@ func (f *planFlags) confirm(plan *deploy.Plan, s streams) error {
 		fmt.Fprint(s.err, &deploy.Plan{Notes: plan.Notes})
 		return nil
 	}
-	fmt.Fprintf(s.out, "The plan:\n%s\n", plan)
+	if _, err := fmt.Fprintf(s.out, "The plan:\n%s\n", plan); err != nil {
+		return errors.New("nothing has changed, because the plan can't be shown")
+	}
 	if f.Yes {
 		return nil
 	}
@@ -85,7 +87,10 @@ func (f *planFlags) execute(plan *deploy.Plan, s streams) int {
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	fmt.Fprint(s.out, plan.Script())
+	if _, err := fmt.Fprint(s.out, plan.Script()); err != nil {
+		return fail(fmt.Errorf("the script is incomplete, so don't run it. %s is up to date for it: repeat this command", f.Folder),
+			exitFailed, s)
+	}
 	return exitComplete
 }
 

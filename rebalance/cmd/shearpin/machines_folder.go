@@ -98,7 +98,7 @@ func (f *folderFlags) runPlan(plan *deploy.Plan, s streams) int {
 	ctx, done := interruptible(s)
 	defer done()
 	var stopped *exec.ExitError
-	if err := plan.Run(ctx, s.out, s.err); errors.As(err, &stopped) && stopped.Exited() {
+	if err := plan.Run(ctx, s.unchecked().out, s.err); errors.As(err, &stopped) && stopped.Exited() {
 		return exitFailed // the plan has said where and why
 	} else if err != nil {
 		return fail(fmt.Errorf("%w; run this again to continue", err), exitFailed, s)

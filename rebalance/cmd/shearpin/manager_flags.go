@@ -6,10 +6,8 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,14 +20,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
-)
-
-const (
-	defaultConfig = "cluster.yaml"
-	// packagedConfig is the file that the systemd service reads.
-	packagedConfig = "/etc/shearpin/" + defaultConfig
-	// defaultFolder is where init writes the files of a whole cluster.
-	defaultFolder = "cluster"
 )
 
 // managerFlags say which manager to ask and how to print its answer.
@@ -92,43 +82,37 @@ func (f *managerFlags) client() (*client.Client, error) {
 }
 
 func (f *managerFlags) connect() (*client.Client, error) {
-	if f.Config == "" && f.Control != "" {
-		return f.connectTo(f.Control)
+	at := f.choice()
+	if at.control != "" {
+		return f.connectTo(at.control)
 	}
-	inFolder := f.inFolder()
-	c, err := config.LoadControl(cmp.Or(inFolder, f.path()))
+	c, err := config.LoadControl(at.file)
 	switch {
 	case err != nil:
 		return nil, err
-	case inFolder != "":
-		return connectRemote(c, inFolder)
+	case at.folder != "":
+		return connectRemote(c, at.file)
 	}
 	return connectConfigured(c)
-}
-
-// inFolder returns a manager's configuration from the folder that init wrote. That folder is either
-// named by --config, or found in a working directory that has no configuration file.
-func (f *managerFlags) inFolder() string {
-	folder := cmp.Or(f.Config, defaultFolder)
-	found, _ := fs.Glob(os.DirFS(folder), "*/"+defaultConfig) // the pattern is valid
-	if _, err := os.Stat(filepath.Join(f.Config, defaultConfig)); len(found) == 0 || !errors.Is(err, fs.ErrNotExist) {
-		return ""
-	}
-	return filepath.Join(folder, found[0])
 }
 
 // connectRemote connects to the managers in c, a configuration that is meant for another machine.
 // It ignores the configured unix socket, which is on that machine.
 func connectRemote(c *config.Config, path string) (*client.Client, error) {
-	if len(c.Managers) == 0 {
-		host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
-		_, port, portErr := net.SplitHostPort(c.Control.Listen)
-		if hostErr != nil || portErr != nil || c.Control.TLS == nil {
-			return nil, fmt.Errorf("%s doesn't say how to reach the manager from another machine: use --control", path)
-		}
-		c.Managers = []string{"https://" + net.JoinHostPort(host, port)}
+	if c.Managers = remoteManagers(c); len(c.Managers) == 0 {
+		return nil, fmt.Errorf("%s doesn't say how to reach the manager from another machine: use --control", path)
 	}
 	return connectManagers(c)
+}
+
+// remoteManagers returns the URLs at which other machines reach the managers of c, if any.
+func remoteManagers(c *config.Config) []string {
+	host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
+	_, port, portErr := net.SplitHostPort(c.Control.Listen)
+	if len(c.Managers) > 0 || hostErr != nil || portErr != nil || c.Control.TLS == nil {
+		return c.Managers
+	}
+	return []string{"https://" + net.JoinHostPort(host, port)}
 }
 
 // connectConfigured connects to the manager that c configures or, if there are several managers, to
@@ -244,9 +228,6 @@ func trustCA(path string) (*tls.Config, error) {
 
 func (f *managerFlags) path() string { return cmp.Or(f.Config, defaultConfig) }
 
-// configFile is like path, but falls back to the folder that init wrote.
-func (f *managerFlags) configFile() string { return cmp.Or(f.inFolder(), f.path()) }
-
 // ask runs work against the manager and returns the exit status. The first signal cancels it.
 func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.Client) error) int {
 	api, err := f.client()
@@ -257,8 +238,8 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 	ctx, done := interruptible(s)
 	defer done()
 	err = work(ctx, api.WithWarnings(s.warn))
-	if errors.As(err, new(*client.UnreachableError)) && (f.Config != "" || f.Control == "") && f.inFolder() == "" {
-		if _, wrong := config.Load(f.path()); wrong != nil { // no manager can be running with an invalid configuration
+	if at := f.choice(); errors.As(err, new(*client.UnreachableError)) && at.file != "" && at.folder == "" {
+		if _, wrong := config.Load(at.file); wrong != nil { // no manager can be running with an invalid configuration
 			return reportError(wrong, exitUsage, f.JSON, s)
 		}
 	}
@@ -281,7 +262,8 @@ func (f *managerFlags) status(err error, s streams) int {
 // withFolderAdvice adds advice to err if the answers of the folder's managers show that the folder
 // is outdated.
 func (f *managerFlags) withFolderAdvice(err error) error {
-	if (f.Config == "" && f.Control != "") || f.inFolder() == "" {
+	at := f.choice()
+	if at.folder == "" {
 		return err
 	}
 	answers := []error{err}
@@ -289,12 +271,12 @@ func (f *managerFlags) withFolderAdvice(err error) error {
 	if errors.As(err, &joined) {
 		answers = append(answers, joined.Unwrap()...)
 	}
-	c, unreadable := config.LoadControl(f.inFolder())
+	c, unreadable := config.LoadControl(at.file)
 	if unreadable == nil && slices.ContainsFunc(answers, func(answer error) bool {
 		p, ok := errors.AsType[*client.Problem](answer)
 		return ok && ((p.Leader != "" && !slices.Contains(c.Managers, p.Leader)) || isRetired(p))
 	}) {
-		return fmt.Errorf("%w\n%s", err, advice.OutdatedFolder(cmp.Or(f.Config, defaultFolder)))
+		return fmt.Errorf("%w\n%s", err, advice.OutdatedFolder(at.folder))
 	}
 	return err
 }
@@ -310,7 +292,9 @@ func hasCode(err error, code string) bool {
 func reportError(err error, status int, asJSON bool, s streams) int {
 	switch _, problem := serve.NewProblem(err); {
 	case asJSON:
-		printJSON(s.out, map[string]*client.Problem{"error": problem})
+		if printJSON(s.out, map[string]*client.Problem{"error": problem}); s.outputError() != nil {
+			return reportError(err, status, false, s)
+		}
 	case errors.As(err, &problem) && len(problem.Cause) > 2:
 		fmt.Fprintf(s.err, "shearpin: %s\n", printable.Text(strings.Join(console.Because(problem.Cause), "\n          ")))
 	case strings.Contains(err.Error(), "the store is unavailable"): // the managers of all releases use these words
@@ -333,20 +317,11 @@ func query[T any](
 ) (answer T, status int) {
 	status = f.ask(s, func(ctx context.Context, api *client.Client) (err error) {
 		if answer, err = request(api, ctx); err == nil {
-			printAnswer(f, s, answer, show)
+			printResult(s, f.JSON, answer, show)
 		}
 		return err
 	})
 	return answer, status
-}
-
-// printAnswer prints an answer, as JSON or with show.
-func printAnswer[T any](f *managerFlags, s streams, answer T, show func(*console.Console, T)) {
-	if f.JSON {
-		printJSON(s.out, answer)
-		return
-	}
-	show(console.New(s.out, isTerminal(s.out)), answer)
 }
 
 // fixedText returns a show function that prints the same text for every answer.

@@ -66,7 +66,7 @@ func (c *nodesAddCommand) run(s streams) int {
 		for _, suspect := range config.SuspectSettings(c.node, nil) {
 			warnOn(s)(suspect.Why)
 		}
-		printAnswer(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
+		printResult(s, c.JSON, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {
 				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back",
 					c.node.Name, advice.FailedOver(c.node.Name).Command))

@@ -116,7 +116,7 @@ func (c *nodesRetireCommand) check(s streams) int {
 	}}
 	_, exit := wait.await(s)
 	if exit == exitComplete {
-		printAnswer(&c.managerFlags, s, map[string][]string{"can_retire": c.Names},
+		printResult(s, c.JSON, map[string][]string{"can_retire": c.Names},
 			fixedText[map[string][]string]("%s can be removed", advice.And(c.Names)))
 	}
 	return exit
@@ -173,7 +173,7 @@ func (c *nodesRetireCommand) run(s streams) int {
 				failedOn, exit = next.empty, exitComplete
 			}
 		case next.remove == nil:
-			printAnswer(&c.managerFlags, s, map[string][]string{"retired": c.Names},
+			printResult(s, c.JSON, map[string][]string{"retired": c.Names},
 				fixedText[map[string][]string]("retired %s", advice.And(c.Names)))
 			return exitComplete
 		case hasLostVBuckets(status):

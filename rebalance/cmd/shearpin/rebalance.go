@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -59,7 +60,7 @@ func (c *rebalanceCommand) validate() error {
 		}
 		c.add = append(c.add, node)
 	}
-	if c.Standalone && (c.Detach || (c.Control != "" && c.Config == "")) {
+	if c.Standalone && (c.Detach || slices.Contains(c.typed, "--control")) {
 		return badFlag("--standalone", "true", "needs --config, and cannot be combined with --control or --detach")
 	}
 	if c.RebuildOnly && (c.Plan != "" || len(c.Keep)+len(c.Remove)+len(c.Add) > 0) {
@@ -194,11 +195,7 @@ func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
 	if err != nil {
 		return f.status(err, s)
 	}
-	if f.JSON {
-		printJSON(s.out, report)
-	} else {
-		screen.Report(report)
-	}
+	printResult(s, f.JSON, report, (*console.Console).Report)
 	switch report.Outcome {
 	case rebalance.Complete:
 		return exitComplete

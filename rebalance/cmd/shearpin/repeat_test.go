@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -69,18 +70,25 @@ func newPlaybook(t *testing.T) *playbook {
 	return p
 }
 
-// enter runs a line, with --json if asJSON is set and the command has that flag.
-func (p *playbook) enter(line string, asJSON bool) (printed string, status int) {
+// words completes a line, with --json if asJSON is set and the command has that flag.
+func (p *playbook) words(line string, asJSON bool) []string {
 	words := strings.Fields(strings.NewReplacer("$DIR", p.scratch, "$n3", p.nodes[3].Addr(), "$n4", p.nodes[4].Addr()).Replace(line))
-	hasManager := !slices.Contains(words, "--config") && words[0] != "certificates" && !strings.HasPrefix(line, "backup check")
+	hasManager := !slices.Contains(words, "--config") && !withoutConfig.MatchString(line)
 	if hasManager {
 		words = append(words, "--config", filepath.Join(p.dir, "cluster.yaml"))
 	}
 	if hasManager && asJSON {
 		words = append(words, "--json")
 	}
+	return words
+}
+
+var withoutConfig = regexp.MustCompile(`^(certificates|backup (list|check|show)|completion|man|demo)\b`)
+
+// enter runs a line as [playbook.words] completes it.
+func (p *playbook) enter(line string, asJSON bool) (printed string, status int) {
 	out := new(log)
-	status = run(words, streams{in: strings.NewReader(""), out: out, err: out})
+	status = run(p.words(line, asJSON), streams{in: strings.NewReader(""), out: out, err: out})
 	p.t.Logf("$ shearpin %s\n%s", line, out)
 	return out.String(), status
 }
@@ -238,7 +246,7 @@ func TestARepeatedChangeOfCollectionsDoesNotClaimThatNothingIsPending(t *testing
 	for _, line := range []string{"collections create orders shop --if-not-exists", "collections delete orders shop --yes --if-exists"} {
 		for _, want := range []string{`{"pending": false}`, `{}`} {
 			printed, _ := p.enter(line, true)
-			assert.JSONEq(t, want, printed, line)
+			assert.JSONEq(t, want, regexp.MustCompile(`,?"cluster":\{.*?\}`).ReplaceAllString(printed, ""), line)
 		}
 	}
 }

@@ -43,7 +43,10 @@ func (c *statusCommand) watch(s streams) int {
 		}
 		if raw != previous {
 			previous = raw
-			printAnswer(&c.managerFlags, s, status, (*console.Console).Status)
+			printResult(s, c.JSON, status, (*console.Console).Status)
+		}
+		if s.outputError() != nil {
+			return exitFailed
 		}
 		select {
 		case <-ticker.C:

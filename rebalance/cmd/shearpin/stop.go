@@ -18,13 +18,13 @@ func (c *stopCommand) run(s streams) int {
 				return err
 			}
 			if status, err := api.Status(ctx); err == nil && status.Run == "" {
-				printAnswer(&c.managerFlags, s, auto, (*console.Console).RebuildCancelled)
+				printResult(s, c.JSON, auto, (*console.Console).RebuildCancelled)
 				return nil
 			}
 		}
 		report, err := api.Stop(ctx, client.Current)
 		if err == nil {
-			printAnswer(&c.managerFlags, s, report, (*console.Console).Report)
+			printResult(s, c.JSON, report, (*console.Console).Report)
 		}
 		return err
 	})

@@ -97,6 +97,9 @@ func (f *userFlags) change(s streams, generated string, send func(context.Contex
 			fmt.Fprintf(s.out, "\nThe password of %s, which cannot be shown again: %s\n", f.Name, generated)
 		}
 	})
+	if changed.Generated != "" && s.outputError() != nil { // standard error is no place for it, since that often goes to a log
+		fail(fmt.Errorf("the new password of %s is in force, but could not be printed. Set another one", f.Name), exitFailed, s)
+	}
 	if len(changed.Behind) > 0 {
 		return fail(errors.New("the change is stored, but not every node has it yet; the manager keeps trying"), exitFailed, s)
 	}

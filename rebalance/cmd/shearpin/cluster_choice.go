@@ -1,0 +1,230 @@
+package main
+
+// This file decides which cluster a command works on. Most commands only need a manager's control
+// API, which SHEARPIN_CONTROL can name. The others need the cluster's files, for the logins and the
+// addresses of its nodes, its etcd or its machines. They can't follow the variable, so they check
+// that it means the same cluster as their files.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+)
+
+const (
+	controlVariable = "SHEARPIN_CONTROL"
+
+	defaultConfig = "cluster.yaml"
+	// packagedConfig is the file that the systemd service reads.
+	packagedConfig = "/etc/shearpin/" + defaultConfig
+	// defaultFolder is where init writes the files of a whole cluster.
+	defaultFolder = "cluster"
+)
+
+// clusterChoice says where a command finds its cluster. It has either control or file.
+type clusterChoice struct {
+	// control is a socket's path or a URL.
+	control string
+	// file is a manager's configuration. If it is in a folder that init wrote, and thus meant for
+	// another machine, folder is set too.
+	file, folder string
+}
+
+// choice chooses the cluster. The first of these wins: --config or --control, SHEARPIN_CONTROL,
+// cluster.yaml in the working directory, and the folder cluster.
+func (f *managerFlags) choice() clusterChoice {
+	if f.Config == "" && f.Control != "" {
+		return clusterChoice{control: f.Control}
+	}
+	folder := cmp.Or(f.Config, defaultFolder)
+	found, _ := fs.Glob(os.DirFS(folder), "*/"+defaultConfig) // the pattern is valid
+	if len(found) > 0 && isMissing(filepath.Join(f.Config, defaultConfig)) {
+		return clusterChoice{file: filepath.Join(folder, found[0]), folder: folder}
+	}
+	return clusterChoice{file: f.path()}
+}
+
+// source says what has chosen the cluster, as the user would write it.
+func (f *managerFlags) source() string {
+	switch at := f.choice(); {
+	case at.control == "":
+		return cmp.Or(at.folder, at.file)
+	case slices.Contains(f.typed, "--control"):
+		return "--control " + at.control
+	default:
+		return controlVariable + "=" + at.control
+	}
+}
+
+// identify asks the manager which cluster it manages.
+func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (cluster.ClusterIdentity, error) {
+	api, err := f.connect()
+	if err != nil {
+		return cluster.ClusterIdentity{}, err
+	}
+	defer api.Close()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("no manager has answered within %v", timeout))
+	defer cancel()
+	status, err := api.Status(ctx)
+	if err == nil && status.Cluster.UUID == "" {
+		err = errors.New("its manager doesn't report the cluster's UUID")
+	}
+	return status.Cluster, err
+}
+
+// needingFiles is a command that works on the cluster of a configuration or a folder.
+type needingFiles interface {
+	// files returns the value for --config that selects the same files as the command does, and the
+	// flags with which the user can choose the cluster. Without such flags, the command follows
+	// SHEARPIN_CONTROL after all.
+	files() (config string, choosing []string)
+}
+
+func (f *etcdFlags) files() (string, []string)           { return f.Config, []string{"--config"} }
+func (c *storeRestoreCommand) files() (string, []string) { return c.Config, []string{"--config"} }
+func (f *folderFlags) files() (string, []string)         { return f.Folder, []string{"--folder"} }
+func (c *rebalanceCommand) files() (string, []string)    { return c.filesIf(c.Standalone) }
+func (c *bucketsAdoptCommand) files() (string, []string) { return c.filesIf(c.Standalone) }
+
+func (f *managerFlags) filesIf(isStandalone bool) (string, []string) {
+	if !isStandalone {
+		return "", nil
+	}
+	return f.path(), []string{"--config"}
+}
+
+func (f *accessFlags) files() (string, []string) {
+	if f.needsConfig { // the manager comes from the file, whatever --node says
+		return f.Config, []string{"--config"}
+	}
+	return f.Config, []string{"--config", "--node"}
+}
+
+// checkVariable handles a command that can't follow SHEARPIN_CONTROL, when the variable may mean
+// another cluster than the command's files. It refuses a change, and otherwise prints a warning.
+func (c *commandLine) checkVariable(ctx context.Context, s streams) error {
+	variable := &managerFlags{Control: os.Getenv(controlVariable), Token: os.Getenv("SHEARPIN_TOKEN_FILE"), CA: os.Getenv("SHEARPIN_CA")}
+	chosen, needsFiles := c.chosen.(needingFiles)
+	if variable.Control == "" || !needsFiles {
+		return nil
+	}
+	path, choosing := chosen.files()
+	isGiven := func(flag string) bool { return slices.Contains(c.typed, flag) && !slices.Contains(c.empty, flag) }
+	own := &managerFlags{Config: path}
+	if choosing == nil || slices.ContainsFunc(choosing, isGiven) || isMissing(own.choice().file) { // the command reports a missing file
+		return nil
+	}
+	doubt := compareClusters(ctx, variable, own)
+	if doubt == nil {
+		return nil
+	}
+	text := fmt.Sprintf("%s takes its cluster from %s, and can't follow %s: %v", c.name, own.source(), controlVariable, doubt)
+	remedy := fmt.Sprintf("Choose the cluster with %s, or unset the variable", strings.Join(choosing, " or "))
+	if e := effectOf(c.chosen); e == changes || e == destroys {
+		return &client.Problem{Code: client.CodeBadRequest, Text: printable.Line(text) + ". Nothing has changed. " + remedy}
+	}
+	s.warn(text + ". " + remedy)
+	return nil
+}
+
+// compareClusters returns nil if the variable is known to mean the cluster of own.
+func compareClusters(ctx context.Context, variable, own *managerFlags) error {
+	if own.choice().hasControl(variable.Control) {
+		return nil
+	}
+	var found []clusterName
+	for _, f := range []*managerFlags{variable, own} {
+		identity, err := f.identify(ctx, probeTimeout)
+		if err != nil {
+			return fmt.Errorf("they may mean different clusters, and the cluster of %s can't be identified (%w)", f.source(), err)
+		}
+		found = append(found, clusterName{identity.UUID, identity.Name, f.source()})
+	}
+	if found[0].UUID != found[1].UUID {
+		return fmt.Errorf("%s is not %s", found[0], found[1])
+	}
+	return nil
+}
+
+// hasControl reports whether the chosen file has this address for its cluster's control API.
+func (at clusterChoice) hasControl(where string) bool {
+	c, err := config.LoadControl(at.file)
+	if err != nil {
+		return false
+	}
+	url := strings.TrimSuffix(where, "/")
+	if at.folder != "" { // its socket and its listener are on another machine, and this one may use them for another cluster
+		return slices.Contains(remoteManagers(c), url)
+	}
+	return slices.Contains(c.Managers, url) || url == "http://"+c.Control.Listen || url == "https://"+c.Control.Listen ||
+		(c.Control.Socket != "" && isSamePath(where, c.Resolve(c.Control.Socket)))
+}
+
+// isSamePath also works for the socket of a manager that isn't running, which doesn't exist.
+func isSamePath(a, b string) bool {
+	return filepath.Base(a) == filepath.Base(b) && isSameFile(filepath.Dir(a), filepath.Dir(b)) ||
+		filepath.Clean(a) == filepath.Clean(b) || isSameFile(a, b)
+}
+
+// clusterName tells the user which cluster a command works on. UUID and Name are empty if no
+// manager has reported them.
+type clusterName struct {
+	UUID   string `json:"uuid,omitempty"`
+	Name   string `json:"name,omitempty"`
+	Source string `json:"source"`
+}
+
+func (n clusterName) String() string {
+	if n.Name == "" {
+		return "the cluster of " + printable.Line(n.Source)
+	}
+	return fmt.Sprintf("the cluster %q (%s)", n.Name, printable.Line(n.Source))
+}
+
+// naming is a command that can say which cluster it works on.
+type naming interface {
+	clusterName(ctx context.Context) clusterName
+}
+
+func (f *managerFlags) clusterName(ctx context.Context) clusterName {
+	return f.clusterNameWithin(ctx, probeTimeout)
+}
+
+func (f *managerFlags) clusterNameWithin(ctx context.Context, timeout time.Duration) clusterName {
+	identity, _ := f.identify(ctx, timeout) // a command that needs the manager reports the error itself
+	return clusterName{identity.UUID, identity.Name, f.source()}
+}
+
+func (f *accessFlags) clusterName(ctx context.Context) clusterName {
+	if len(f.Node) > 0 && !f.needsConfig {
+		return clusterName{Source: "--node " + strings.Join(f.Node, ",")}
+	}
+	return f.manager().clusterNameWithin(ctx, membersTimeout)
+}
+
+// settleCluster checks that the command is about to work on the cluster that was meant. It returns
+// the cluster's name if the command deletes or overwrites data, and otherwise nil.
+func (c *commandLine) settleCluster(s streams) (name *clusterName, err error) {
+	ctx, done := interruptible(s)
+	err = c.checkVariable(ctx, s)
+	if chosen, ok := c.chosen.(naming); ok && err == nil && effectOf(c.chosen) == destroys {
+		name = new(chosen.clusterName(ctx))
+	}
+	done()
+	if errors.Is(context.Cause(ctx), errInterrupted) {
+		return nil, errInterrupted
+	}
+	return name, err
+}
