@@ -208,6 +208,12 @@ type gatedStore struct {
 	gate func(ctx context.Context, what string) error
 }
 
+func (s *gatedStore) setGate(gate func(ctx context.Context, what string) error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.gate = gate
+}
+
 func (s *gatedStore) pass(ctx context.Context, what string) error {
 	s.mu.Lock()
 	gate := s.gate
@@ -295,9 +301,7 @@ func newGated(t *testing.T) *gatedWorld {
 
 // gate is called for every operation, of the nodes and of the store.
 func (fc *gatedWorld) gate(gate func(ctx context.Context, what string) error) {
-	fc.gated.mu.Lock()
-	fc.gated.gate = gate
-	fc.gated.mu.Unlock()
+	fc.gated.setGate(gate)
 	if gate == nil {
 		fc.world.setGate(nil)
 		return

@@ -78,8 +78,12 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	}
 	made, err := c.Creator.TryOnAll(ctx, names, config)
 	defer func() {
-		if err != nil {
-			c.Creator.UndoCreate(context.WithoutCancel(ctx), made, config.Name)
+		if err == nil {
+			return
+		}
+		c.Creator.UndoCreate(context.WithoutCancel(ctx), made, config.Name)
+		if errors.Is(err, cluster.ErrUnknownNode) { // a stored bucket would have kept its servers from being removed
+			err = fmt.Errorf("%w: a node was removed", cluster.ErrMembersChanging) // the caller starts again without it
 		}
 	}()
 	if err != nil {
@@ -105,20 +109,14 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 			return err
 		}
 	}
-	if err := c.checkIdle(ctx); err != nil { // another operation may have begun while the nodes created the bucket
-		return err
-	}
-	if _, err := c.Members.TargetNodes(names); err != nil {
+	if err := c.checkServers(ctx, names); err != nil { // another operation may have begun while the nodes created the bucket
 		return err
 	}
 	collections, err := c.Publisher.FirstManifest(ctx, config.Name, names, used)
 	if err != nil {
 		return err
 	}
-	if err := c.Creator.SaveConfig(ctx, config); err != nil {
-		return err
-	}
-	doc, err := c.Buckets.Create(ctx, store.BucketDoc{
+	doc, err := c.storeNewBucket(ctx, config, store.BucketDoc{
 		Collections: collections, Name: config.Name, UUID: nodes.NewUUID(),
 		VBuckets: config.VBuckets, Replicas: config.Replicas, Servers: names, Map: first,
 		Clients: c.Publisher.Clients(ctx, config.Name, nil, names),
@@ -128,6 +126,43 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	}
 	c.Planner.KeepMap(ctx, doc, first, active)
 	return c.Workers.Start(ctx, config.Name, names)
+}
+
+// checkServers returns an error unless the servers of a new bucket are active members, and no
+// operation is running that could change that.
+func (c *Control) checkServers(ctx context.Context, servers []string) error {
+	if err := c.checkIdle(ctx); err != nil {
+		return err
+	}
+	_, err := c.Members.TargetNodes(servers)
+	return err
+}
+
+// storeNewBucket stores a bucket if its servers are still active members. An operation may begin
+// just after that check, so it waits for the write: see [Control.awaitNewBuckets].
+func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfig, doc store.BucketDoc) (store.BucketDoc, error) {
+	done, err := c.storingBucket.Take(ctx, "", "")
+	if err != nil {
+		return doc, err
+	}
+	defer done()
+	if err := c.checkServers(ctx, doc.Servers); err != nil {
+		return doc, err
+	}
+	if err := c.Creator.SaveConfig(ctx, config); err != nil {
+		return doc, err
+	}
+	return c.Buckets.Create(ctx, doc)
+}
+
+// awaitNewBuckets returns once no bucket is about to be stored. If a running operation calls it, no
+// bucket can appear until that operation ends, so the operation sees all buckets that need a node.
+func (c *Control) awaitNewBuckets(ctx context.Context) error {
+	done, err := c.storingBucket.Take(ctx, "", "")
+	if err == nil {
+		done()
+	}
+	return err
 }
 
 // CreateBucket implements Cluster.CreateBucket.

@@ -47,11 +47,15 @@ func (cs *callers) newID() int {
 	return cs.last
 }
 
-// begin starts an operation, which sends operationEnded when it is done.
-func (cs *callers) begin(c *actors.Context, op operation) {
+// begin starts an operation, which sends operationEnded when it is done. Its work only begins once
+// prepare has succeeded.
+func (cs *callers) begin(c *actors.Context, op operation, prepare func(context.Context) error) {
 	work := cs.operations[op.ID].work
 	delete(cs.operations, op.ID)
 	c.Go(func(ctx context.Context) any {
+		if err := prepare(ctx); err != nil {
+			return operationEnded{operation: op, err: err}
+		}
 		value, err := work(ctx)
 		return operationEnded{op, value, err}
 	})

@@ -71,6 +71,9 @@ const removeTimeout = 20 * time.Second
 func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
 	for _, name := range nodes {
 		_, err := workercmd.WithTimeout(ctx, removeTimeout, func(ctx context.Context) (struct{}, error) {
+			if err := o.awaitNewBuckets(ctx); err != nil {
+				return struct{}{}, err
+			}
 			return struct{}{}, o.removeNode(ctx, name)
 		})
 		if err != nil && !errors.Is(err, cluster.ErrUnknownNode) {

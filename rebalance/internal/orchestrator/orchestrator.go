@@ -438,7 +438,7 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 			if e.Operation.State == cluster.FailingOver && e.Operation.Run == "" {
 				o.performRetry(c, o.retry.cancel())
 			}
-			o.callers.begin(c, e.Operation)
+			o.callers.begin(c, e.Operation, o.awaitNewBuckets)
 		case answerCaller:
 			o.callers.answer(e.ID, o.janitorReport, e.Err)
 		}

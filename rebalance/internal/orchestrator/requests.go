@@ -85,6 +85,8 @@ type Control struct {
 	// bucketEdits keeps a failed creation of a bucket from undoing a concurrent one, and makes
 	// engines get edits in the order of the store.
 	bucketEdits enginecmd.KeyedLock
+	// storingBucket is held from the last check of a new bucket's servers until it is stored.
+	storingBucket enginecmd.KeyedLock
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock
 }
