@@ -16,7 +16,6 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
@@ -178,12 +177,7 @@ func TestACollectionOnlyVanishesIfSomebodyDropsIt(t *testing.T) {
 			for _, third := range all {
 				t.Run(first+","+second+","+third, func(t *testing.T) {
 					clustertest.InVirtualTime(t, func(t *testing.T) {
-						h := &history{exist: map[string]string{}, names: map[uint32]string{}}
-						bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 2, Replicas: 1}
-						h.World = clustertest.NewWith(t, 2, 2, bucket, clustertest.LikeRealEngines(t), func(c *rebalance.Config) {
-							c.Store = store.NewMemory()
-							h.config = *c
-						})
+						h := newHistory(t)
 						h.create("old")
 						if events[first](h) && events[second](h) && events[third](h) {
 							h.finish()

@@ -79,6 +79,14 @@ func (g *Guard) passChange(ctx context.Context, bucket string, command any) erro
 	return catalog.IgnoreNotFound(g.Pass(ctx, purposeOfChange(command), bucket, ""))
 }
 
+// passToWorker returns an error if the worker of a bucket on a node must not get a command.
+func (g *Guard) passToWorker(ctx context.Context, bucket, node string, c workercmd.Command) error {
+	if err := g.Pass(ctx, purposeOf(c), bucket, node); err != nil || workercmd.SpecOf(c).Read {
+		return err
+	}
+	return g.passChange(ctx, bucket, c)
+}
+
 // Hold returns the reason if a bucket is known to be held, and its workers must therefore not get
 // the command. It doesn't block, so a process may call it.
 func (g *Guard) Hold(bucket string, c workercmd.Command) error {

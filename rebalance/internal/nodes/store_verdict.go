@@ -29,9 +29,6 @@ type storedMap struct {
 // judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node
 // had newer state.
 func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
-	if before != nil && before.Published != (store.Version{}) {
-		stored.version = before.Stored // writes to the store don't bring it up to date
-	}
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
@@ -53,8 +50,8 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 		s.hold = newest
 	case before != nil && slices.Contains(silent, before.Node):
 		s.hold = before // a node's silence doesn't disprove its last answer
-	case before != nil && hasForgottenItsMap(before, answers):
-		s.hold = before // nor does its restart
+	case before != nil && slices.Contains(asked, before.Node) && stored.isStillOlder(before):
+		s.hold = before
 	case stored.restored && len(silent) > 0:
 		s.hold = &cluster.StoreUnconfirmedError{Bucket: stored.bucket, Nodes: silent}
 	case len(s.answered) == 0 && len(silent) > 0:
@@ -62,10 +59,13 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 	}
 }
 
-// hasForgottenItsMap reports whether the node that had a newer map now has none.
-func hasForgottenItsMap(older *cluster.StoreOlderError, answers map[string]publish.Published) bool {
-	now, hasAnswered := answers[older.Node]
-	return older.Published != (store.Version{}) && hasAnswered && now.Name == ""
+// isStillOlder reports whether an earlier verdict holds whatever the node says now. A node that has
+// shown a newer map forgets it in a restart, and the store's revision may pass it through unrelated
+// writes. Neither brings the store up to date. Only an adoption does, which starts a new generation.
+func (m storedMap) isStillOlder(verdict *cluster.StoreOlderError) bool {
+	hadNewerMap := verdict.Published != store.Version{}
+	wasAdopted := !m.restored && m.generation > verdict.Stored.Generation
+	return hadNewerMap && !wasAdopted
 }
 
 // checkSwappedAddresses returns an error if engines have swapped addresses. For each active vbucket

@@ -129,13 +129,8 @@ const answerMargin = 2 * time.Second
 // is longer. The wait ends early if the node is down. The worker itself still waits for changes
 // that it has requested from the node. Do not call Ask from a process.
 func (w *Workers) Ask(ctx context.Context, timeout time.Duration, bucket, node string, r workercmd.Command) (any, error) {
-	if err := w.guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
+	if err := w.guard.passToWorker(ctx, bucket, node, r); err != nil {
 		return nil, err
-	}
-	if !workercmd.SpecOf(r).Read {
-		if err := w.guard.passChange(ctx, bucket, r); err != nil {
-			return nil, err
-		}
 	}
 	ctx, done := w.health.While(ctx, node)
 	defer done()

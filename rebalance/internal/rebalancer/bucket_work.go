@@ -391,6 +391,9 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 		if len(problems) == 0 {
 			return nil
 		}
+		if hold := w.Guard.Problem(nodes.Change, w.name, ""); hold != nil { // nothing may be deleted then
+			return hold
+		}
 		if time.Now().After(deadline) {
 			return &cluster.Leftovers{Problems: problems}
 		}
