@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"strings"
@@ -83,12 +82,13 @@ func (d *Dialer) nameIn(addr string) string {
 	if u, err := url.Parse(addr); err == nil && u.Host != "" {
 		name = u.Hostname()
 	}
-	if _, err := netip.ParseAddr(name); err == nil || d.lookupHost == nil ||
-		strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:") {
+	if _, err := netip.ParseAddr(name); err == nil || d.lookupHost == nil || isSocket(addr) {
 		return ""
 	}
 	return name
 }
+
+func isSocket(addr string) bool { return strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:") }
 
 func (d *Dialer) host(name string) host {
 	d.mu.Lock()
@@ -158,11 +158,20 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 	if len(ips) == 1 {
 		return d.dial(ctx, "tcp", net.JoinHostPort(ips[0], port))
 	}
+	conn, err, _ := race(ctx,
+		func(ctx context.Context) (net.Conn, error) { return d.dialAny(ctx, ips[:1], port) },
+		func(ctx context.Context) (net.Conn, error) { return d.dialAny(ctx, ips[1:], port) })
+	return conn, err
+}
+
+// race returns the first connection of two attempts, or else both errors. The fallback starts when
+// the preferred attempt has failed, or has had its head start.
+func race(ctx context.Context, preferred, fallback func(context.Context) (net.Conn, error)) (_ net.Conn, preferredErr, fallbackErr error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	others := sync.OnceValues(func() (conn net.Conn, err error) {
+	second := sync.OnceValues(func() (conn net.Conn, err error) {
 		err = task.Guard(nil, func() error {
-			conn, err = d.dialAny(ctx, ips[1:], port)
+			conn, err = fallback(ctx)
 			return err
 		})
 		if err == nil {
@@ -170,30 +179,24 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 		}
 		return conn, err
 	})
-	early := time.AfterFunc(headStart, func() { _, _ = others() }) // the result is collected below
-	first, err := d.dialAny(ctx, ips[:1], port)
+	early := time.AfterFunc(headStart, func() { _, _ = second() }) // the result is collected below
+	first, err := preferred(ctx)
 	if early.Stop() && err == nil {
-		return first, nil
+		return first, nil, nil
 	} else if err == nil {
 		cancel()
 	}
-	if other, failed := others(); failed == nil && err != nil {
-		return other, nil
-	} else if failed == nil {
+	other, failed := second()
+	switch {
+	case err == nil && failed == nil:
 		_ = other.Close() // nothing was sent
+		return first, nil, nil
+	case err == nil:
+		return first, nil, nil
+	case failed == nil:
+		return other, nil, nil
 	}
-	return first, err
-}
-
-// ForGRPC returns the dial function for an etcd endpoint. It returns nil if gRPC must dial the
-// endpoint itself, for example through a proxy.
-func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Conn, error) {
-	name := d.nameIn(endpoint)
-	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: name}}); name == "" ||
-		proxy != nil || err != nil {
-		return nil
-	}
-	return func(ctx context.Context, addr string) (net.Conn, error) { return d.Dial(ctx, "tcp", addr) }
+	return nil, err, failed
 }
 
 // Unresolved returns an [ErrUnresolved] if the name in addr is still waiting for a definite answer

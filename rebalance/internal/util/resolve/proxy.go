@@ -1,0 +1,113 @@
+package resolve
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+)
+
+// ForGRPC returns the dial function for an etcd endpoint, or nil for a unix socket, which gRPC
+// dials itself.
+//
+// By default, gRPC connects through the proxy in HTTPS_PROXY. Companies set that variable for the
+// internet, and their proxies usually refuse internal addresses. So the function connects directly,
+// as managers do to nodes and agents, and only falls back on the proxy.
+func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Conn, error) {
+	if isSocket(endpoint) {
+		return nil
+	}
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		// This only fails for the scheme http.
+		proxy, _ := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: addr}})
+		return d.dialOrTunnel(ctx, addr, proxy)
+	}
+}
+
+// dialOrTunnel connects to addr directly, or else through proxy, which may be nil.
+func (d *Dialer) dialOrTunnel(ctx context.Context, addr string, proxy *url.URL) (net.Conn, error) {
+	direct := func(ctx context.Context) (net.Conn, error) { return d.Dial(ctx, "tcp", addr) }
+	if proxy == nil {
+		return direct(ctx)
+	}
+	conn, directErr, proxyErr := race(ctx, direct, func(ctx context.Context) (net.Conn, error) { return d.tunnel(ctx, addr, proxy) })
+	if directErr == nil {
+		return conn, nil
+	}
+	variable := "HTTPS_PROXY"
+	if os.Getenv(variable) == "" {
+		variable = "https_proxy"
+	}
+	// The proxy's URL may have a password, so only its host is named.
+	return nil, fmt.Errorf("%w; and through the proxy %s, from the variable %s: %w", directErr, proxy.Host, variable, proxyErr)
+}
+
+// tunnel asks a proxy for a connection to addr. Like gRPC, it speaks plain HTTP to the proxy, and
+// uses port 443 by default, whatever the scheme in the proxy's URL.
+func (d *Dialer) tunnel(ctx context.Context, addr string, proxy *url.URL) (net.Conn, error) {
+	conn, err := d.Dial(ctx, "tcp", net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "443")))
+	if err != nil {
+		return nil, err
+	}
+	keep := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) }) // the connection is closed below
+	err = requestTunnel(conn, addr, proxy.User)
+	if !keep() {
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+func requestTunnel(conn net.Conn, addr string, login *url.Userinfo) error {
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: addr}, Header: http.Header{}}
+	if login != nil {
+		password, _ := login.Password()
+		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(login.Username()+":"+password)))
+	}
+	if err := request.Write(conn); err != nil {
+		return err
+	}
+	header, err := readHeader(conn)
+	if err != nil {
+		return err
+	}
+	answer, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(header)), request)
+	if err != nil {
+		return err
+	}
+	defer answer.Body.Close()
+	if answer.StatusCode != http.StatusOK {
+		return fmt.Errorf("it answers with %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))
+	}
+	return nil
+}
+
+// maxHeader bounds the header of a proxy's answer, in bytes.
+const maxHeader = 16 << 10
+
+// readHeader reads one byte at a time, because whatever follows the header comes from the server
+// behind the proxy, and must stay in the connection.
+func readHeader(conn net.Conn) (header []byte, err error) {
+	for next := make([]byte, 1); !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")); {
+		if len(header) == maxHeader {
+			return nil, errors.New("its answer is too long")
+		}
+		if _, err := io.ReadFull(conn, next); err != nil {
+			return nil, err
+		}
+		header = append(header, next[0])
+	}
+	return header, nil
+}
