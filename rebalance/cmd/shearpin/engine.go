@@ -168,7 +168,7 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 
 // withDiskAdvice adds the way out to the error of a handover, if the engine's disk is full.
 func withDiskAdvice(err error, node string) error {
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+	if handover.IsDiskFull(err) {
 		return fmt.Errorf("%w\n%v\n%v\n%v", err, advice.FullDiskHandover(node), advice.FullDiskReboot(), advice.FullDiskReturn(node))
 	}
 	return err

@@ -76,6 +76,9 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	}
 	w := waiter{Call: c, box: box}
 	if c.Kind == Permission {
+		if box.isFull() && !get[delivery](box, AnswerFile).Removed {
+			return fmt.Errorf("the handover can't be requested: %w", errDiskFull)
+		}
 		if unlock := box.lock(ctx); unlock != nil {
 			defer unlock()
 			w.own.IsLocked = true
@@ -89,7 +92,11 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 		return err
 	}
 	w.own.Deadline = time.Now()
-	return errors.Join(err, put(box, RequestFile, w.own))
+	unended := put(box, RequestFile, w.own)
+	if err == nil { // the final answer ends the request too, and the node is out by now
+		return nil
+	}
+	return errors.Join(err, unended)
 }
 
 var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission. " +
@@ -143,6 +150,9 @@ func (w *waiter) await(ctx context.Context) error {
 				return err
 			}
 		case w.queued == "" && time.Since(w.heard) >= maxSilence:
+			if w.box.isFull() {
+				return fmt.Errorf("no answer has arrived for %v, probably because the agent can't write it: %w", maxSilence, errDiskFull)
+			}
 			return fmt.Errorf("no manager has answered for %v: there is no leader, the agent or the engine is down, "+
 				"the node is not a member, or the leader or the agent is older than 0.9%s", maxSilence,
 				w.wayOut("If the engine is stopped, there is nothing to hand over: reboot while the other machines are up. "+

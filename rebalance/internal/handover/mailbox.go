@@ -23,6 +23,8 @@ const (
 type Mailbox interface {
 	read(name string) []byte
 	write(name string, content []byte) error
+	overwrite(name string, content []byte) error
+	isFull() bool
 	lock(ctx context.Context) (unlock func())
 	hasNoCaller() bool
 }
@@ -40,7 +42,11 @@ func put(box Mailbox, name string, message any) error {
 	if err != nil {
 		return err
 	}
-	return box.write(name, content)
+	err = box.write(name, content)
+	if name == AnswerFile && IsDiskFull(err) && box.overwrite(name, content) == nil {
+		return nil
+	}
+	return err
 }
 
 // Folder is the mailbox in an engine's folder. The engine's service can reach neither the agent's

@@ -45,6 +45,7 @@ func (r *Relay) Mark() (none Stop) {
 	if r.readers.Add(1) > maxReaders {
 		return none
 	}
+	r.reserveAnswer()
 	asked := pending(r)
 	asked.Deadline = r.abandoned.deadline(r, asked)
 	if asked.ID == "" || time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {
@@ -85,5 +86,7 @@ func (r *Relay) SetRemoved(isRemoved bool) error {
 	if r == nil || get[delivery](r, AnswerFile).Removed == isRemoved {
 		return nil
 	}
+	r.delivering.Lock()
+	defer r.delivering.Unlock()
 	return put(r, AnswerFile, delivery{At: time.Now(), Removed: isRemoved})
 }
