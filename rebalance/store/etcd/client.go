@@ -74,7 +74,7 @@ func dial(o Options, t *timeouts) (calls, func() error, error) {
 	life, end := context.WithCancel(context.Background())
 	c := &client{life: life, timeouts: t}
 	for _, endpoint := range o.Endpoints {
-		c.members = append(c.members, &member{options: &o, endpoint: endpoint, timeouts: t, life: life})
+		c.members = append(c.members, newMember(life, &o, endpoint, t))
 	}
 	return c, func() error {
 		end()

@@ -24,6 +24,7 @@ import (
 type member struct {
 	options  *Options
 	endpoint string
+	route    *resolve.Route
 	timeouts *timeouts
 	// life ends when the client is closed.
 	life context.Context
@@ -36,6 +37,10 @@ type member struct {
 	renewing    sync.Mutex
 	renewals    pb.Lease_LeaseKeepAliveClient
 	endRenewals context.CancelFunc
+}
+
+func newMember(life context.Context, o *Options, endpoint string, t *timeouts) *member {
+	return &member{options: o, endpoint: endpoint, route: resolve.System.RouteTo(endpoint), timeouts: t, life: life}
 }
 
 func (m *member) connect() (*clientv3.Client, error) {
@@ -61,7 +66,7 @@ func (m *member) connect() (*clientv3.Client, error) {
 		MaxUnaryRetries: 2, // the second try is for refreshing the auth token; we do all other retries ourselves
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{
-			grpc.WithContextDialer(resolve.System.ForGRPC(m.endpoint)),
+			grpc.WithContextDialer(m.route.ForGRPC()),
 			// By default, the client's reconnect backoff would grow to two minutes
 			// during a long outage.
 			grpc.WithConnectParams(grpc.ConnectParams{
@@ -86,7 +91,7 @@ type call func(*clientv3.Client) (*pb.ResponseHeader, error)
 func (m *member) do(request call) (cluster uint64, err error) {
 	client, err := m.connect()
 	if err != nil {
-		return 0, err
+		return 0, m.route.Explain(err)
 	}
 	header, err := request(client)
 	if status.Code(err) == codes.Unavailable || errors.Is(rpctypes.Error(err), rpctypes.ErrAuthFailed) {
@@ -97,7 +102,7 @@ func (m *member) do(request call) (cluster uint64, err error) {
 			_ = client.Close() // Close only reports that its context was cancelled
 		}
 	}
-	return header.GetClusterId(), err
+	return header.GetClusterId(), m.route.Explain(err)
 }
 
 // identify asks which cluster the member belongs to. It needs no quorum.

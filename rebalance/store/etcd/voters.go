@@ -51,7 +51,7 @@ func (c *client) answersDirectly(ctx context.Context, listed *pb.Member) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.answered.timeout())
 	defer cancel()
-	m := &member{options: c.members[0].options, endpoint: listed.GetClientURLs()[0], timeouts: c.timeouts, life: ctx}
+	m := newMember(ctx, c.members[0].options, listed.GetClientURLs()[0], c.timeouts)
 	defer m.close()
 	return c.listMembers(ctx, m).GetHeader().GetMemberId() == listed.GetID()
 }

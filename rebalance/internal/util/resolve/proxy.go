@@ -13,42 +13,71 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"sync/atomic"
 	"time"
 )
 
-// ForGRPC returns the dial function for an etcd endpoint, or nil for a unix socket, which gRPC
-// dials itself.
+// Route connects gRPC to one etcd endpoint. It is safe for concurrent use.
 //
 // By default, gRPC connects through the proxy in HTTPS_PROXY. Companies set that variable for the
-// internet, and their proxies usually refuse internal addresses. So the function connects directly,
-// as managers do to nodes and agents, and only falls back on the proxy.
-func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Conn, error) {
-	if isSocket(endpoint) {
+// internet, and their proxies usually refuse internal addresses. So a route connects directly, as
+// managers do to nodes and agents, and only falls back on the proxy.
+type Route struct {
+	dialer   *Dialer
+	endpoint string
+	// detour says why the proxy hasn't helped so far. It is nil once there is a connection.
+	detour atomic.Pointer[string]
+}
+
+// RouteTo returns the route to an etcd endpoint.
+func (d *Dialer) RouteTo(endpoint string) *Route { return &Route{dialer: d, endpoint: endpoint} }
+
+// ForGRPC returns the dial function, or nil for a unix socket, which gRPC dials itself.
+func (r *Route) ForGRPC() func(context.Context, string) (net.Conn, error) {
+	if isSocket(r.endpoint) {
 		return nil
 	}
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		// This only fails for the scheme http.
 		proxy, _ := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: addr}})
-		return d.dialOrTunnel(ctx, addr, proxy)
+		return r.dial(ctx, addr, proxy)
 	}
 }
 
-// dialOrTunnel connects to addr directly, or else through proxy, which may be nil.
-func (d *Dialer) dialOrTunnel(ctx context.Context, addr string, proxy *url.URL) (net.Conn, error) {
-	direct := func(ctx context.Context) (net.Conn, error) { return d.Dial(ctx, "tcp", addr) }
+// Explain adds the proxy's failure to the timeout of a call. If a firewall drops the direct
+// connection, calls time out before the dial function can report anything.
+func (r *Route) Explain(err error) error {
+	if detour := r.detour.Load(); detour != nil && errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("%w; %s", err, *detour)
+	}
+	return err
+}
+
+// dial connects to addr directly, or else through proxy, which may be nil.
+func (r *Route) dial(ctx context.Context, addr string, proxy *url.URL) (net.Conn, error) {
+	direct := func(ctx context.Context) (net.Conn, error) { return r.dialer.Dial(ctx, "tcp", addr) }
 	if proxy == nil {
 		return direct(ctx)
-	}
-	conn, directErr, proxyErr := race(ctx, direct, func(ctx context.Context) (net.Conn, error) { return d.tunnel(ctx, addr, proxy) })
-	if directErr == nil {
-		return conn, nil
 	}
 	variable := "HTTPS_PROXY"
 	if os.Getenv(variable) == "" {
 		variable = "https_proxy"
 	}
 	// The proxy's URL may have a password, so only its host is named.
-	return nil, fmt.Errorf("%w; and through the proxy %s, from the variable %s: %w", directErr, proxy.Host, variable, proxyErr)
+	through := fmt.Sprintf("and through the proxy %s, from the variable %s: ", proxy.Host, variable)
+	conn, directErr, proxyErr := race(ctx, direct, func(ctx context.Context) (net.Conn, error) {
+		r.detour.Store(new(through + "no answer yet"))
+		conn, err := r.dialer.tunnel(ctx, addr, proxy)
+		if err != nil {
+			r.detour.Store(new(through + err.Error()))
+		}
+		return conn, err
+	})
+	if directErr != nil {
+		return nil, fmt.Errorf("%w; %s%w", directErr, through, proxyErr)
+	}
+	r.detour.Store(nil)
+	return conn, nil
 }
 
 // tunnel asks a proxy for a connection to addr. Like gRPC, it speaks plain HTTP to the proxy, and

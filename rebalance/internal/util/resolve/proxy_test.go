@@ -66,12 +66,15 @@ func TestAProxyIsOnlyAFallback(t *testing.T) {
 			}, nil)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			conn, err := d.dialOrTunnel(ctx, c.addr, &url.URL{Host: "proxy:3128", User: url.UserPassword("user", "secret")})
+			route := d.RouteTo(c.addr)
+			conn, err := route.dial(ctx, c.addr, &url.URL{Host: "proxy:3128", User: url.UserPassword("user", "secret")})
 			assert.Equal(t, c.usesProxy, usedProxy, c.want)
 			if err != nil {
 				assert.EqualError(t, err, c.want)
+				assert.ErrorContains(t, route.Explain(context.DeadlineExceeded), both)
 				return
 			}
+			assert.Equal(t, context.DeadlineExceeded, route.Explain(context.DeadlineExceeded))
 			cancel() // which must not end the connection
 			synctest.Wait()
 			greeting, err := io.ReadAll(conn)
@@ -82,8 +85,8 @@ func TestAProxyIsOnlyAFallback(t *testing.T) {
 }
 
 func TestGRPCOnlyDialsUnixSocketsItself(t *testing.T) {
-	assert.Nil(t, System.ForGRPC("unix:///run/etcd.sock"))
+	assert.Nil(t, System.RouteTo("unix:///run/etcd.sock").ForGRPC())
 	for _, endpoint := range []string{"https://10.0.0.1:2379", "http://etcd.test:2379", "10.0.0.1:2379"} {
-		assert.NotNil(t, System.ForGRPC(endpoint), endpoint)
+		assert.NotNil(t, System.RouteTo(endpoint).ForGRPC(), endpoint)
 	}
 }
