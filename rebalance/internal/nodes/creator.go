@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -197,9 +198,19 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	complete.Config = oneWarmUpTaskPerShard + refuseFutureCAS + order.Config
 	created, err := enginecmd.CreateBucket(ctx, send, node, complete)
 	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
-		return enginecmd.CreateBucket(ctx, send, node, order)
+		created, err = enginecmd.CreateBucket(ctx, send, node, order)
 	}
-	return created, err
+	return created, withDirectory(err, config)
+}
+
+// withDirectory names the likely cause if an engine has failed to create a bucket outside its own
+// folder. Engines only report a "generic failure" for a directory that they can't write.
+func withDirectory(err error, config cluster.BucketConfig) error {
+	if !errors.Is(err, mcbp.StatusNotStored) || filepath.IsLocal(config.Directory) || config.Directory == "" {
+		return err
+	}
+	return fmt.Errorf("the engine may be unable to write to the directory %s, which its systemd unit has to list in ReadWritePaths: %w",
+		config.Directory, err)
 }
 
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
