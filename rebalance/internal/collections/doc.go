@@ -9,8 +9,8 @@
 //	The manager never gives a server an ID that the manifests and the record show it to have dropped.
 //	A restart is no drop.
 //
-// The third and the fifth promise protect the engines. A replica can miss a drop. If it is then sent
-// a creation with the same ID, its engine crashes, or stops writing to disk.
+// The third and the fifth promise protect the engines. A replica can miss a drop. If it is then
+// sent a creation with the same ID, its engine crashes, or stops writing to disk.
 //
 // # Terms
 //
@@ -31,12 +31,14 @@
 // A server that is behind may still have an entry that was dropped on the others. So an entry that
 // the store lacks is not always somebody's creation. [facts.merged] follows these rules:
 //
-//   - If the store doesn't know the highest manifest, that manifest is taken whole. Only the changes
-//     that callers have asked us for are applied again, if its writer may have missed them.
-//   - If the highest manifest is ours, whatever a server has created above its baseline is kept. The
-//     exception is a server that returns with an earlier step of a direct write that we have merged.
+//   - If the store doesn't know the highest manifest, that manifest is taken whole. Only the
+//     changes that callers have asked us for are applied again, if its writer may have missed them.
+//   - If the highest manifest is ours, whatever a server has created above its baseline is kept.
+//     The exception is a server that returns with an earlier step of a direct write that we have
+//     merged.
 //   - The IDs can prove that two writers didn't know of each other: see [directWrite.droppedFrom].
-//     The entries of both are then kept. That is how conflicts are found before anything is dropped.
+//     The entries of both are then kept. That is how conflicts are found before anything is
+//     dropped.
 //   - An entry that a server is known to have had, and no longer has, is dropped everywhere.
 //
 // # Why the promises hold
@@ -91,9 +93,10 @@
 //
 // A direct write is found through a server that took it. If all of those are failed over first, the
 // write may be lost, so a restore writes no documents until all actives have its collections. The
-// promoted copies keep the write unless our uid is higher by then, but only the first active of each
-// server is read. Our own direct writers begin at the server of vbucket 0, so a conflict with one of
-// them is found. A conflict with another writer may only show as a refusal of the next change.
+// promoted copies keep the write unless our uid is higher by then, but only the first active of
+// each server is read. Our own direct writers begin at the server of vbucket 0, so a conflict with
+// one of them is found. A conflict with another writer may only show as a refusal of the next
+// change.
 //
 // The record may not show that a server has had an entry: we may have lost the server's answer, or
 // the server may have been out of reach. If a direct write then drops the entry there, the server

@@ -121,8 +121,8 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	})
 }
 
-// stepsToCreate returns how many manifests it took at least to create some entries. One manifest may
-// create many collections, but it gives them consecutive IDs.
+// stepsToCreate returns how many manifests it took at least to create some entries. One manifest
+// may create many collections, but it gives them consecutive IDs.
 func stepsToCreate(keys []Key) (steps uint64) {
 	ids := map[uint32]bool{}
 	for _, k := range keys {

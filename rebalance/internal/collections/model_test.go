@@ -60,7 +60,8 @@ type world struct {
 	// The value is true if the manager was asked.
 	// acknowledged has those that the manager has created, or dropped, and whether they must exist.
 	mayDrop, acknowledged map[Key]bool
-	// stored has all entries that the store has ever had, with the uid at which they appeared there.
+	// stored has all entries that the store has ever had, with the uid at which they appeared
+	// there.
 	stored map[Key]uint64
 	// requested are the entries that a caller has asked this store's manager to create or edit.
 	requested map[Key]bool
@@ -70,7 +71,8 @@ type world struct {
 	// another one than its predecessor in time, so that the uids no longer tell what came first.
 	latest   Manifest
 	isForked bool
-	// foreign are the manifests that the store's manager hasn't made, or has forgotten that it made.
+	// foreign are the manifests that the store's manager hasn't made, or has forgotten that it
+	// made.
 	foreign []Manifest
 	// mayConflict means that a direct writer and the manager couldn't know of each other.
 	mayConflict bool
@@ -336,7 +338,8 @@ func (w *world) backUp() {
 }
 
 // putBackOlderStore replaces the store with its backup. isRestore means that the manager is told,
-// which it isn't if somebody copies the store's file. What only the lost store knew is lost with it.
+// which it isn't if somebody copies the store's file. What only the lost store knew is lost with
+// it.
 func (w *world) putBackOlderStore(isRestore bool) {
 	w.store, w.stored, w.requested = w.backup.store, maps.Clone(w.backup.stored), maps.Clone(w.backup.requested)
 	if isRestore {

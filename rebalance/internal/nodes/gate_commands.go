@@ -6,13 +6,13 @@ import (
 )
 
 // A bucket is held while its nodes have, or may have, something newer than the store. Anything that
-// the manager derives from such a store could destroy data. So the check of the store doesn't depend
-// on the purpose that a sender names: it follows from the command, and a new kind of command gets it
-// by default. This file lists the exceptions.
+// the manager derives from such a store could destroy data. So the check of the store doesn't
+// depend on the purpose that a sender names: it follows from the command, and a new kind of command
+// gets it by default. This file lists the exceptions.
 //
-// Two things end a hold, and neither needs an exception of its own. An adoption only reads and loads
-// the bucket until it has rewritten the store. An operator can also correct a node's address, or
-// remove the node, which only ends replications.
+// Two things end a hold, and neither needs an exception of its own. An adoption only reads and
+// loads the bucket until it has rewritten the store. An operator can also correct a node's address,
+// or remove the node, which only ends replications.
 
 // purposeOfChange returns the checks that a command needs if it changes a bucket.
 func purposeOfChange(command any) Purpose {
@@ -39,8 +39,9 @@ func purposeOfChange(command any) Purpose {
 	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
 		return whileHeld
 
-	// A bucket may need these before its copies can be compared with the store, for example a higher
-	// quota to finish its warm-up. They are refused as soon as there is a sign of an outdated store.
+	// A bucket may need these before its copies can be compared with the store, for example a
+	// higher quota to finish its warm-up. They are refused as soon as there is a sign of an
+	// outdated store.
 	case enginecmd.Erase, enginecmd.Unload, enginecmd.SetQuota, enginecmd.SetParam:
 		return Configure
 	}

@@ -107,7 +107,8 @@ func TestEveryKindOfChangeHasARow(t *testing.T) {
 func TestAHeldBucketOnlyGetsTheListedCommands(t *testing.T) {
 	documents, err := store.NewBuckets(t.Context(), store.NewMemory())
 	require.NoError(t, err)
-	_, err = documents.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "u", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
+	orders := store.BucketDoc{Name: "orders", UUID: "u", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}}
+	_, err = documents.Create(t.Context(), orders)
 	require.NoError(t, err)
 	n := New(Options{Buckets: documents}, func(context.Context, string, string, enginecmd.Order) error { return nil })
 	for _, hold := range []struct {

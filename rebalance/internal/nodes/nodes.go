@@ -85,7 +85,8 @@ type Nodes struct {
 	Durable   DurableReplicas
 	Reported  Reported
 
-	// send only checks that a bucket isn't held, so other packages only get it from [Guard.SendFor].
+	// send only checks that a bucket isn't held, so other packages only get it from
+	// [Guard.SendFor].
 	send enginecmd.Send
 }
 

@@ -61,7 +61,8 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 
 // isStillOlder reports whether an earlier verdict holds whatever the node says now. A node that has
 // shown a newer map forgets it in a restart, and the store's revision may pass it through unrelated
-// writes. Neither brings the store up to date. Only an adoption does, which starts a new generation.
+// writes. Neither brings the store up to date. Only an adoption does, which starts a new
+// generation.
 func (m storedMap) isStillOlder(verdict *cluster.StoreOlderError) bool {
 	hadNewerMap := verdict.Published != store.Version{}
 	wasAdopted := !m.restored && m.generation > verdict.Stored.Generation

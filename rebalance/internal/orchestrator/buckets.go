@@ -320,7 +320,8 @@ func (c *Control) editWarnings(
 }
 
 // checkEdit refuses an edit that is invalid, or that would let documents expire without consent. It
-// also refuses to edit a bucket that is held, because the adoption takes the settings from the nodes.
+// also refuses to edit a bucket that is held, because the adoption takes the settings from the
+// nodes.
 func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) error {
 	if err := c.Guard.Pass(ctx, nodes.Configure, doc.Name, ""); err != nil {
 		return err
