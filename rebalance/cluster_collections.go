@@ -80,8 +80,8 @@ func (c *Cluster) changeCollections(ctx context.Context, bucket string, edit col
 	switch {
 	case isRefused && refused.Kind == collections.Exists:
 		err = existsError(refused.Error())
-	case isRefused && refused.Kind == collections.Invalid:
-		err = fmt.Errorf("%w: %s", ErrInvalidSetting, strings.TrimPrefix(refused.Error(), ErrInvalidSetting.Error()+": "))
+	case isRefused && refused.Kind == collections.Invalid && !errors.Is(err, ErrInvalidSetting):
+		err = fmt.Errorf("%w: %s", ErrInvalidSetting, refused.Error())
 	}
 	return CollectionChange{}, err
 }

@@ -94,7 +94,7 @@ func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, comm
 		return err
 	}
 	if err := e.check(ctx, next); errors.Is(err, cluster.ErrInvalidSetting) {
-		return &collections.RefusedError{Reason: err.Error()}
+		return &collections.RefusedError{Reason: err.Error(), Cause: err}
 	} else if err != nil {
 		return &collections.RefusedError{Kind: collections.Temporary, Reason: err.Error()}
 	}

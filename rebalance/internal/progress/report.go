@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -145,7 +144,8 @@ func outcomeMessage(r *cluster.Report) string {
 	case cluster.Partial:
 		return fmt.Sprintf("Rebalance completed, except for moves that were aborted on request: %s.", moves)
 	case cluster.Stopped:
-		if r.Err != nil && strings.HasPrefix(r.Err.Error(), cluster.ErrStopped.Error()) { // it may say whose request that was
+		isForFailover := errors.As(r.Err, new(*cluster.StoppedByFailover))
+		if errors.Is(r.Err, cluster.ErrStopped) && !isForFailover { // it may say whose request that was
 			return fmt.Sprintf("Rebalance %v: %s.", r.Err, moves)
 		}
 		return fmt.Sprintf("Rebalance stopped on request: %s.", moves)

@@ -3,8 +3,8 @@ package scrub
 import (
 	"context"
 	"errors"
-	"strings"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -33,5 +33,9 @@ func failedBackfill(err error, bucket string) (vb uint16, ok bool) {
 	if !errors.As(err, &run) || run.Bucket != bucket || !errors.As(err, &move) {
 		return 0, false
 	}
-	return move.VB, strings.Contains(move.Error(), mcbp.EndBackfillFailed.String())
+	if ended, isEnded := errors.AsType[*dcp.StreamEndedError](move); isEnded {
+		return move.VB, ended.Reason == mcbp.EndBackfillFailed
+	}
+	early, isEarly := errors.AsType[*dcp.UnexpectedStreamEnd](move)
+	return move.VB, isEarly && early.Reason == mcbp.EndBackfillFailed
 }

@@ -1,6 +1,7 @@
 package vbstream
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,11 +11,16 @@ import (
 
 // This file knows what an engine does with a stream if it can't read a document from disk.
 
-// IsUnreadable reports whether a node has ended a stream because it couldn't read its file. It goes
-// by the text, which is all that an agent passes on of an [EndedError].
+// IsUnreadable reports whether a node has ended a stream because it couldn't read its file.
 func IsUnreadable(err error) bool {
-	return err != nil && strings.Contains(err.Error(), (&EndedError{mcbp.EndBackfillFailed}).Error())
+	if ended, ok := errors.AsType[*EndedError](err); ok {
+		return ended.Reason == mcbp.EndBackfillFailed
+	}
+	return err != nil && strings.Contains(err.Error(), unreadableBefore13)
 }
+
+// unreadableBefore13 is all that agents before 1.3 pass on of such an [EndedError].
+const unreadableBefore13 = "the node ended the stream: backfill failed"
 
 // SkipsUnreadable reports whether engines of a version leave such documents out instead, and end
 // the stream as if it were complete (MB-62727). Builds without a version call themselves 0.0.0.

@@ -221,6 +221,7 @@ func Errors() []errdata.Codec {
 		errdata.Sentinel("no_access", mgmt.ErrNoAccess),
 		errdata.Sentinel("not_persisted", vbstream.ErrNotPersisted),
 		errdata.Sentinel("stream_stalled", vbstream.ErrStalled),
+		errdata.Plain[*vbstream.EndedError]("reader_stream_ended"),
 		errdata.Plain[*health.Trouble]("engine_trouble"),
 		errdata.Plain[*enginecmd.OldMapError]("old_map"),
 	}
