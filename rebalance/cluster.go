@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/cache"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/clientcheck"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/comparison"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -103,6 +104,7 @@ type Cluster struct {
 	inspector   *inspect.Inspector
 	comparer    *comparison.Comparer
 	scrubber    *scrub.Scrubber
+	clientCheck *clientcheck.Checker
 
 	autoFailover *healing.Service
 	users        *users.Service
@@ -237,6 +239,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(healing.Name, c.autoFailover.Process),
 					worker(users.Name, c.users.Process),
 					worker(scrub.Name, c.scrubber.Process),
+					worker(clientcheck.Name, c.clientCheck.Process),
 					c.health.Child(), // last, because it asks the bucket workers, which exist by now, which buckets a node should have
 				),
 			}),

@@ -144,6 +144,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.compactor = c.newCompactor(documents)
 	c.control = c.newControl(snapshot)
 	c.autoFailover = c.newAutoFailover(snapshot)
+	c.clientCheck = c.newClientCheck()
 	c.inspector = c.newInspector(snapshot)
 	c.autoFailover.ClusterStatus = c.inspector.ReadStatus
 	c.comparer = c.newComparer()
@@ -338,7 +339,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look),
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
-		Differences: n.Reported.Differences, Findings: c.buckets.Findings,
+		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.buckets.Findings,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)

@@ -244,6 +244,10 @@ type FullNodesError = cluster.FullNodesError
 // [cluster.HalfBuilt].
 type HalfBuilt = cluster.HalfBuilt
 
+// HealthProblem is something that keeps a cluster from being [Healthy]. See
+// [cluster.HealthProblem].
+type HealthProblem = cluster.HealthProblem
+
 // HeldVBucket is a vbucket that the janitor left unchanged because it could not repair it safely.
 // See [cluster.HeldVBucket].
 type HeldVBucket = cluster.HeldVBucket
@@ -451,6 +455,9 @@ type PlannedMove = cluster.PlannedMove
 
 // PlannedNode describes a node as it was when the plan was made. See [cluster.PlannedNode].
 type PlannedNode = cluster.PlannedNode
+
+// ProblemKind says what sort of problem a [HealthProblem] is. See [cluster.ProblemKind].
+type ProblemKind = cluster.ProblemKind
 
 // PromotionNotConfirmedError is returned for a [KeptPromotion] without Confirm. See
 // [cluster.PromotionNotConfirmedError].
@@ -693,6 +700,7 @@ const (
 	NodeLogin              = cluster.NodeLogin
 	NodeNoAgent            = cluster.NodeNoAgent
 	NodeNoBucket           = cluster.NodeNoBucket
+	NodeNotPersisting      = cluster.NodeNotPersisting
 	NodeOther              = cluster.NodeOther
 	NodeRefused            = cluster.NodeRefused
 	NodeRemoval            = cluster.NodeRemoval
@@ -710,6 +718,15 @@ const (
 	PartlyCounted          = cluster.PartlyCounted
 	Paused                 = cluster.Paused
 	Persistent             = cluster.Persistent
+	ProblemCertificate     = cluster.ProblemCertificate
+	ProblemCollections     = cluster.ProblemCollections
+	ProblemConnection      = cluster.ProblemConnection
+	ProblemHold            = cluster.ProblemHold
+	ProblemManagement      = cluster.ProblemManagement
+	ProblemRepair          = cluster.ProblemRepair
+	ProblemSettings        = cluster.ProblemSettings
+	ProblemTombstones      = cluster.ProblemTombstones
+	ProblemTraffic         = cluster.ProblemTraffic
 	Rebalancing            = cluster.Rebalancing
 	RebuildType            = cluster.RebuildType
 	RefusedBusy            = cluster.RefusedBusy

@@ -27,6 +27,9 @@ type Unmet struct {
 	// VBuckets is the number of affected vbuckets in the bucket; 0 if the reason is not about
 	// individual vbuckets.
 	VBuckets int
+	// Kind is set if the reason is one of [Status].ClientProblems or [BucketStatus].ProblemDetails.
+	// Since 1.3.
+	Kind ProblemKind
 	// Reason describes the problem in a sentence, whose wording may change.
 	Reason string
 }

@@ -28,8 +28,11 @@ type ConnectionPool struct {
 
 // NodeWarning is something that needs attention on a node that still works.
 type NodeWarning struct {
+	// Node is only empty for a warning about the management port of a manager without a node.
 	Node string      `json:"node"`
 	Kind WarningKind `json:"kind"`
+	// Subkind narrows down some kinds, and is empty for the others. Since 1.3.
+	Subkind WarningKind `json:"subkind,omitempty"`
 	// Text describes the warning in a sentence.
 	Text string `json:"text"`
 }
@@ -64,4 +67,16 @@ const (
 	// WarningConfiguration means that the node's agent or engine has refused its configuration, or
 	// that the engine may open too few files for it.
 	WarningConfiguration WarningKind = "configuration"
+	// WarningOpenFiles is the Subkind of a WarningConfiguration that is about open files. Since
+	// 1.3.
+	WarningOpenFiles WarningKind = "open_files"
+	// WarningCertificate means that a certificate which clients or peers must verify expires within
+	// two weeks, or has just expired. Since 1.3.
+	WarningCertificate WarningKind = "certificate"
+	// WarningUnchecked means that the manager can't check whether new clients can connect, because
+	// it lacks a route or a CA. Since 1.3.
+	WarningUnchecked WarningKind = "unchecked"
+	// WarningUnpersisted means that a change has waited for the node's disk for five minutes or
+	// more. Since 1.3.
+	WarningUnpersisted WarningKind = "unpersisted"
 )

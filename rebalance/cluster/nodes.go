@@ -145,6 +145,9 @@ const (
 	NodeWarmupOOM NodeProblem = "warmup_oom"
 	// NodeDiskFailing means that reads from the node's disk fail or hang. The node counts as up.
 	NodeDiskFailing NodeProblem = "disk"
+	// NodeNotPersisting means that the node has had unpersisted changes for a minute, and has
+	// written none of them to disk meanwhile. The node counts as up. Since 1.3.
+	NodeNotPersisting NodeProblem = "not_persisting"
 	// NodeFlapping means that the node is up, but has gone down repeatedly, not
 	// counting clean stops.
 	NodeFlapping NodeProblem = "flapping"

@@ -59,6 +59,10 @@ type Status struct {
 	Nodes []NodeStatus `json:"nodes"`
 	// Warnings describe nodes that are up, but are running out of a resource.
 	Warnings []NodeWarning `json:"warnings,omitempty"`
+	// ClientProblems says why new clients can't work, although the nodes are up. These problems
+	// keep the cluster from being [Healthy], but no failover or rebalance depends on them. Since
+	// 1.3.
+	ClientProblems []HealthProblem `json:"client_problems,omitempty"`
 	// Contested are the members that the manager leaves unchanged because of a conflict over their
 	// KV engine. The engine belongs to another cluster, is a member under two names, or has its own
 	// documents in a bucket that it served standalone.
@@ -127,6 +131,9 @@ type BucketStatus struct {
 	// store. It is empty if all is well.
 	Hold     string   `json:"hold,omitempty"`
 	Problems []string `json:"problems,omitempty"`
+	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
+	// Since 1.3.
+	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
 	Held []HeldVBucket `json:"held,omitempty"`

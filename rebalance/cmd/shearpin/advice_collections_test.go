@@ -81,3 +81,23 @@ func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 		})
 	}
 }
+
+// A program has dropped a scope on one node, while another has created a collection in it
+// elsewhere.
+func TestTheStatusSaysHowToResolveAConflictOverAScope(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	c := newFaultyCluster(t, 2, 2, 1)
+	c.require("shearpin collections create orders shop")
+	c.stop()
+	for i, shop := range []string{"", `,{"name":"shop","uid":"8","collections":[{"name":"carts","uid":"9"}]}`} {
+		require.NoError(t, c.connect(i).SetManifest(t.Context(), kv.Manifest{Text: fmt.Appendf(nil,
+			`{"uid":"2","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}%s]}`, shop)}))
+	}
+	c.start()
+	text := c.awaitOutput("shearpin status", "shop.carts exists on n1, but its scope was deleted on n0")
+	c.follow(text, advice.SaveConflictingCollections("orders"), "FOLDER", t.TempDir())
+	c.follow(text, advice.DropOrphanedCollection("orders", "shop.carts@9"), "shop.carts@9", "shop.carts@9 --yes")
+	c.healthy()
+	c.requireDocuments()
+}

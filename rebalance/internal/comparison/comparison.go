@@ -30,6 +30,7 @@ type Comparer struct {
 		Query(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error)
 	}
 	Health interface {
+		IsPersisting(node string) bool
 		Node(name string) health.Node
 	}
 	// Engines is only used for queries.

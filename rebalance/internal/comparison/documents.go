@@ -6,14 +6,17 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -42,6 +45,31 @@ type documentCheck struct {
 	// stuck has the error of each node whose disk has made a reading time out. Its other copies
 	// aren't read, since each would take as long.
 	stuck *sync.Map
+	// metSlowDisk is nil unless the caller is willing to try again. It is set instead of stuck if a
+	// copy's changes haven't reached a disk that does persist those of other copies.
+	metSlowDisk *atomic.Bool
+}
+
+const (
+	// slowDiskTimeout is how long a copy may wait for its turn on a disk that keeps persisting
+	// other copies. It is only a backstop, for an engine of which one flusher has stopped.
+	slowDiskTimeout  = 30 * time.Minute
+	slowDiskInterval = time.Second
+)
+
+// examinePatiently is [documentCheck.examine], repeated for as long as a slow disk is in its way.
+func (c documentCheck) examinePatiently(
+	ctx context.Context, vb uint16, chain vbmap.Chain, replicas []verify.Replica, before findings.Finding,
+) *examination {
+	for deadline := time.Now().Add(slowDiskTimeout); time.Now().Before(deadline); {
+		patient := c
+		patient.metSlowDisk = new(atomic.Bool)
+		e := patient.examine(ctx, vb, chain, replicas, before)
+		if !patient.metSlowDisk.Load() || !timing.Sleep(ctx, slowDiskInterval) {
+			return e
+		}
+	}
+	return c.examine(ctx, vb, chain, replicas, before)
 }
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and
@@ -81,7 +109,7 @@ func (c *Comparer) verifyDocuments(
 		group.Go(func() error {
 			check := check
 			check.values = values || found[vb].Values
-			e := check.examine(ctx, vb, chains[vb], byVB[vb], found[vb])
+			e := check.examinePatiently(ctx, vb, chains[vb], byVB[vb], found[vb])
 			if err := check.record(ctx, e); err != nil && ctx.Err() == nil { // the report is true all the same
 				c.Findings.Log.Warn("findings_not_stored", "bucket", doc.Name, "vb", vb, "err", err)
 			}

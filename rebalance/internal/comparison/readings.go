@@ -128,6 +128,10 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 
 // noteStuck remembers a reading's error if it means that the node's disk is stuck.
 func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
+	if c.metSlowDisk != nil && errors.Is(err, vbstream.ErrNotPersisted) && c.Health.IsPersisting(node) {
+		c.metSlowDisk.Store(true)
+		return true
+	}
 	if isStuck = errors.Is(err, vbstream.ErrNotPersisted) || errors.Is(err, vbstream.ErrStalled); isStuck {
 		c.stuck.Store(node, err)
 	}

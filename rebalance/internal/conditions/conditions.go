@@ -114,6 +114,13 @@ func unhealthy(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, node := range slices.Sorted(maps.Keys(s.UsersBehind)) {
 		unmet = append(unmet, ofNode(node, "%s has not confirmed the latest user changes: %s", node, s.UsersBehind[node]))
 	}
+	for _, p := range s.ClientProblems {
+		u := cluster.Unmet{Condition: cluster.Healthy, Kind: p.Kind, Reason: p.Text}
+		if len(p.Nodes) == 1 {
+			u.Node = p.Nodes[0]
+		}
+		unmet = append(unmet, u)
+	}
 	for _, b := range s.Buckets {
 		unmet = slices.Concat(unmet, Unserving(s, b), unhealthyCopies(b, active))
 	}
@@ -171,12 +178,30 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 	if n := len(b.Held); n > 0 {
 		add(n, ": %d vbuckets are held: %s", n, b.Held[0].Reason)
 	}
-	for _, problem := range b.Problems {
-		if problem != b.Hold { // the hold is already listed
-			add(0, ": %s", problem)
+	for _, problem := range ProblemsOf(b) {
+		if problem.Kind != cluster.ProblemHold || b.Hold == "" { // otherwise the hold is already listed
+			add(0, ": %s", problem.Text)
+			unmet[len(unmet)-1].Kind = problem.Kind
 		}
 	}
 	return unmet
+}
+
+// ProblemsOf returns the problems of a bucket. A manager before 1.3 only reports their texts, so
+// they then have no nodes, and only a hold has a kind.
+func ProblemsOf(b cluster.BucketStatus) []cluster.HealthProblem {
+	if len(b.ProblemDetails) > 0 {
+		return b.ProblemDetails
+	}
+	var problems []cluster.HealthProblem
+	for _, text := range b.Problems {
+		problem := cluster.HealthProblem{Text: text}
+		if text == b.Hold {
+			problem.Kind = cluster.ProblemHold
+		}
+		problems = append(problems, problem)
+	}
+	return problems
 }
 
 func count(n int, noun string) string {

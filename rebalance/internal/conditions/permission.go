@@ -3,11 +3,8 @@ package conditions
 import (
 	"maps"
 	"slices"
-	"strings"
-	"unicode"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 // This file says what in a status keeps a machine from getting permission to stop. That is
@@ -24,16 +21,18 @@ type Caller struct {
 }
 
 // lasting are the warnings that a working machine can have for weeks. Often all machines have them,
-// and the cure is a round of reboots. The same goes for a low limit on open files.
+// and the cure is a round of reboots. A disk that lags belongs here because the handover waits for
+// it.
 var lasting = []cluster.WarningKind{
 	cluster.WarningDisk, cluster.WarningMemory, cluster.WarningQuota, cluster.WarningConnections,
-	cluster.WarningClock, cluster.WarningEngine, cluster.WarningCompaction,
+	cluster.WarningClock, cluster.WarningEngine, cluster.WarningCompaction, cluster.WarningOpenFiles,
+	cluster.WarningCertificate, cluster.WarningUnchecked, cluster.WarningUnpersisted,
 }
 
 // Obstacles returns the reasons in s why c gets no permission. It leaves out two that package
 // healing can attribute to a node, and a status can't: other stops, and empty slots in the chains.
 func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
-	s.Stopping, s.Buckets = nil, slices.Clone(s.Buckets)
+	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s.ClientProblems)
 	if c.HasBegun {
 		s.State = cluster.Idle
 	}
@@ -46,7 +45,8 @@ func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 
 // excuse returns b without the problems that are the caller's own, or that no waiting would cure.
 func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
-	b.Problems = slices.DeleteFunc(slices.Clone(b.Problems), func(text string) bool { return c.isOnlyNodeIn(text, s.Members) })
+	isOnlyOwn := func(p cluster.HealthProblem) bool { return slices.Equal(p.Nodes, []string{c.Node}) }
+	b.Problems, b.ProblemDetails = nil, slices.DeleteFunc(slices.Clone(ProblemsOf(b)), isOnlyOwn)
 	if b.Comparison != nil {
 		b.Comparison = new(*b.Comparison)
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
@@ -69,12 +69,14 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 	return b
 }
 
-// isOnlyNodeIn reports whether a text names the caller, and no other member. A bucket's problems
-// are only known as text.
-func (c Caller) isOnlyNodeIn(text string, members []cluster.Member) bool {
-	words := strings.FieldsFunc(text, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,;:()"`, r) })
-	isNamed := func(node string) bool { return slices.Contains(words, node) || slices.Contains(words, node+".") }
-	return isNamed(c.Node) && !slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Name != c.Node && isNamed(m.Name) })
+// excuseClientProblems returns the problems of kinds that the caller doesn't have. All certificates
+// may expire together, and no machine could then reboot to get a new one.
+func (c Caller) excuseClientProblems(problems []cluster.HealthProblem) []cluster.HealthProblem {
+	isOwn := map[cluster.ProblemKind]bool{}
+	for _, p := range problems {
+		isOwn[p.Kind] = isOwn[p.Kind] || slices.Contains(p.Nodes, c.Node)
+	}
+	return slices.DeleteFunc(slices.Clone(problems), func(p cluster.HealthProblem) bool { return isOwn[p.Kind] })
 }
 
 // warnings lists the problems that a status shows although the cluster may be settled.
@@ -85,7 +87,7 @@ func warnings(s cluster.Status) (unmet []cluster.Unmet) {
 		}
 	}
 	for _, w := range s.Warnings {
-		if hasFewFiles := strings.Contains(w.Text, openfiles.Advice); !hasFewFiles && !slices.Contains(lasting, w.Kind) {
+		if !slices.Contains(lasting, w.Kind) && !slices.Contains(lasting, w.Subkind) {
 			unmet = append(unmet, ofNode(w.Node, "%s: %s", w.Node, w.Text))
 		}
 	}

@@ -1,13 +1,13 @@
 package conditions
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
@@ -16,16 +16,27 @@ func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
 	warn := func(node string, kind cluster.WarningKind) func(*status, *bucket) {
 		return func(s *status, _ *bucket) { s.Warnings = []cluster.NodeWarning{{Node: node, Kind: kind}} }
 	}
-	problem := func(text string) func(*status, *bucket) {
-		return func(_ *status, b *bucket) { b.Problems = []string{text} }
+	problem := func(nodes ...string) func(*status, *bucket) {
+		return func(_ *status, b *bucket) { // the text must not matter
+			b.Problems, b.ProblemDetails = []string{"on n1"}, []cluster.HealthProblem{{Kind: "new", Nodes: nodes, Text: "on n1"}}
+		}
 	}
+	lockedOut := func(kinds map[string]cluster.ProblemKind) func(*status, *bucket) {
+		return func(s *status, _ *bucket) {
+			for node, kind := range kinds {
+				s.ClientProblems = append(s.ClientProblems, cluster.HealthProblem{Kind: kind, Nodes: strings.Fields(node)})
+			}
+		}
+	}
+	type kinds = map[string]cluster.ProblemKind
+	const certificate, traffic = cluster.ProblemCertificate, cluster.ProblemTraffic
 	unreadable := func(node string) func(*status, *bucket) {
 		return func(_ *status, b *bucket) {
 			b.Comparison = &cluster.Comparison{Unreadable: []cluster.UnreadableCopy{{Node: node}}}
 		}
 	}
 	fewFiles := func(s *status, _ *bucket) {
-		s.Warnings = []cluster.NodeWarning{{Node: "n0", Kind: cluster.WarningConfiguration, Text: openfiles.Advice}}
+		s.Warnings = []cluster.NodeWarning{{Node: "n0", Kind: cluster.WarningConfiguration, Subkind: cluster.WarningOpenFiles}}
 	}
 	differ := func(_ *status, b *bucket) {
 		b.Comparison = &cluster.Comparison{Differences: make([]cluster.DifferingCopies, 1)}
@@ -46,10 +57,19 @@ func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
 		"few open files":        {fewFiles, "---"},
 		"its own warning":       {warn("n1", "new"), "---"},
 		"an old engine":         {warn("n0", cluster.WarningEngine), "---"},
-		"a new problem":         {problem("the manifests are in conflict"), "xxx"},
-		"a problem of n10":      {problem("tombstones fill its memory on n10"), "xxx"},
-		"a shared problem":      {problem("tombstones fill its memory on n1, n10"), "xxx"},
-		"a problem of its copy": {problem("tombstones fill its memory on n1, where they last 1h"), "---"},
+		"a new problem":         {problem(), "xxx"},
+		"a problem of n10":      {problem("n10"), "xxx"},
+		"a shared problem":      {problem("n1", "n10"), "xxx"},
+		"a problem of its copy": {problem("n1"), "---"},
+		"clients can't use n0":  {lockedOut(kinds{"n0": certificate}), "xxx"},
+		"clients can't use it":  {lockedOut(kinds{"n1": certificate}), "---"},
+		"all have expired":      {lockedOut(kinds{"n0": certificate, "n1": certificate, "": certificate}), "---"},
+		"n0 has another cause":  {lockedOut(kinds{"n0": traffic, "n1": certificate}), "xxx"},
+		"the management port":   {lockedOut(kinds{"": cluster.ProblemManagement}), "xxx"},
+		"an expiry ahead":       {warn("n0", cluster.WarningCertificate), "---"},
+		"no route to n0":        {warn("n0", cluster.WarningUnchecked), "---"},
+		"a slow disk":           {warn("n0", cluster.WarningUnpersisted), "---"},
+		"a stopped flusher":     {func(s *status, _ *bucket) { s.Nodes[0].Problem = cluster.NodeNotPersisting }, "xxx"},
 		"an unreadable copy":    {unreadable("n0"), "xxx"},
 		"its own damaged file":  {unreadable("n1"), "---"},
 		"copies that differ":    {differ, "xxx"},

@@ -42,7 +42,8 @@ func (d *disks) observe(f *facts) {
 		for _, s := range spans {
 			failed += s.until.Sub(latest(s.from, start))
 		}
-		failures[n.Name], f.Nodes[i].BadDisk = spans, failed.Seconds() >= failingShare*period.Seconds() || n.DiskWaits >= period
+		hangs := n.DiskWaits >= period || n.Stalled >= period
+		failures[n.Name], f.Nodes[i].BadDisk = spans, failed.Seconds() >= failingShare*period.Seconds() || hangs
 	}
 	d.seen, d.failures = f.At, failures
 }

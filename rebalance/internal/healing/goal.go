@@ -130,7 +130,7 @@ func (m member) isDead() bool {
 }
 
 func (m member) hasBadDisk() bool {
-	return m.health.Problem == cluster.NodeFull || m.health.Problem == cluster.NodeDiskFailing
+	return slices.Contains([]cluster.NodeProblem{cluster.NodeFull, cluster.NodeDiskFailing, cluster.NodeNotPersisting}, m.health.Problem)
 }
 
 func (m member) hasNewAddress() bool {

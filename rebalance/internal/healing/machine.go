@@ -129,6 +129,8 @@ func (m *machine) follow(f *facts) {
 		at, known := m.since[n.Name]
 		switch {
 		case !n.isSuspect():
+		case n.isInCrashLoop(): // it would never be down for long enough at a stretch
+			since[n.Name] = latest(m.began, n.CrashingSince)
 		case known:
 			since[n.Name] = at
 		case n.Silent(): // silence is detected late, so backdate it
@@ -146,6 +148,9 @@ func (m *machine) follow(f *facts) {
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
+		if f.member(name).isInCrashLoop() {
+			continue // it comes and goes all the time, so waiting for a steady state would never end
+		}
 		m.changed = f.At
 		if f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
 			m.returned = f.At

@@ -115,6 +115,10 @@ func (n node) isDown() bool {
 	return n.isSuspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
 }
 
+// isInCrashLoop reports whether the node's engine keeps crashing soon after each start. Its
+// downtime then counts from the first of those crashes.
+func (n node) isInCrashLoop() bool { return !n.CrashingSince.IsZero() }
+
 func (n node) up() bool { return n.State == cluster.NodeUp && !n.hasBadDisk() }
 
 // hasBadDisk reports whether the node's disk counts as bad. An engine that has started on a full

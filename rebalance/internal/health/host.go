@@ -24,6 +24,8 @@ type Machine struct {
 	ClockOffset time.Duration
 	// Problem, Lookups and Unwritable are as in [hoststat.Report].
 	Problem, Lookups, Unwritable string
+	// FewFiles means that Problem is about the engine's limit on open files.
+	FewFiles bool
 	// HasUsers and LacksUsers are as in [hoststat.Report].
 	HasUsers, LacksUsers bool
 	// Stop has its deadline by the manager's clock.
@@ -96,6 +98,9 @@ func (n Node) Warnings() (all []cluster.NodeWarning) {
 	}
 	if n.Machine.Problem != "" {
 		warn(cluster.WarningConfiguration, "%s", printable.Line(n.Machine.Problem))
+		if n.Machine.FewFiles {
+			all[len(all)-1].Subkind = cluster.WarningOpenFiles
+		}
 	}
 	if n.lookups != "" {
 		warn(cluster.WarningResolver, "the manager's name lookups %s", printable.Line(n.lookups))

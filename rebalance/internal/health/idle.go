@@ -144,6 +144,6 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 // is well within its memory.
 func (r usageReading) idleSince(was usageReading) bool {
 	return r.requests == was.requests && r.since.Equal(was.since) && r.Memory.Refused == was.Memory.Refused &&
-		r.failures == was.failures && r.Disk.Used == was.Disk.Used &&
+		!r.RefusesTraffic && r.failures == was.failures && r.Disk.Used == was.Disk.Used &&
 		r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
 }

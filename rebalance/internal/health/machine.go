@@ -76,6 +76,7 @@ type node struct {
 	failures int
 	buckets  bucketCheck
 	outages  outages
+	crashes  crashLoop
 	// stopped is when the engine last exited cleanly, as far as its agent knows.
 	stopped time.Time
 	// shown is the last published state.
@@ -257,7 +258,8 @@ func (m *machine) handleOpened(name, version string, now time.Time) []effect {
 	if n.State == cluster.NodeUp { // a new connection is the only sign of a quick restart
 		n.interrupted = n.heard
 	}
-	n.connected = true
+	n.crashes.handleStart(now)
+	n.connected, n.withoutTraffic = true, ""
 	n.since = now
 	n.Version = version
 	n.failure, n.failures = Trouble{}, 0
@@ -304,6 +306,7 @@ func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []
 	switch f.Problem {
 	case cluster.NodeRefused:
 		longest = minBackoff // retrying is cheap, and the node may be back at any moment
+		n.crashes.handleExit(f.Stopping || n.Machine.Stop.ID != "", now)
 	case cluster.NodeLogin:
 		longest = maxLoginBackoff
 	}
@@ -357,6 +360,7 @@ func (m *machine) handleInspection(name string, found map[string]bool, usage map
 	if usage != nil {
 		n.Resources = total(usage)
 		n.buckets.signs, n.Full, n.Unreadable = readSigns(n.buckets.signs, usage, now)
+		n.withoutTraffic = withoutTraffic(n.buckets.signs)
 		n.DiskFails, n.OpsPerSecond = activity(n.buckets.signs)
 		n.DiskFails = n.DiskFails || n.Machine.Unwritable != ""
 		n.DiskWasFull = writesFail(n.buckets.signs, now) || (n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0)
@@ -372,6 +376,7 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	}
 	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
+	n.Machine.FewFiles = r.HasFewFiles()
 	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers
 	if r.Stop.ID != "" {
 		n.Machine.Stop = r.Stop
@@ -379,6 +384,7 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	}
 	if !r.Stopped.IsZero() {
 		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
+		n.crashes.handleCleanStop(n.stopped.Add(m.frozen)) // an exit may be noticed a little later
 	}
 }
 
@@ -400,6 +406,7 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	} else if before.State == cluster.NodeUp {
 		n.LastHeard, n.interrupted = n.heard, n.heard
 	}
+	n.CrashingSince, n.IsFlapping = n.crashes.since(now), n.outages.whyFlapping(now) != ""
 	n.State = node.State
 	n.Problem = node.Problem
 	n.Reason = node.Reason
@@ -479,8 +486,11 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 				formatTime(last) + " on any connection: its process or machine is frozen"}, last)
 		}
 	}
-	if n.failure.Problem != "" && !n.failure.isSilent() {
-		return down(n.failure, now)
+	if f := n.failure; f.Problem != "" && !f.isSilent() {
+		if !n.crashes.since(now).IsZero() {
+			f.Reason = n.crashes.describe() + ". Now " + f.Reason
+		}
+		return down(f, now)
 	}
 	if (!n.connected && n.State != cluster.NodeUp) || (n.connected && !n.buckets.done) {
 		return n.Node // unchanged until the next answer
@@ -503,6 +513,13 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	}
 	if n.Unreadable != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeDiskFailing, Reason: n.Unreadable, Since: now}
+	}
+	if n.Stalled > 0 {
+		const reason = "it has written none of its latest changes to disk for over a minute, so a restart of its engine would lose them"
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeNotPersisting, Reason: reason, Since: now}
+	}
+	if !n.crashes.since(now).IsZero() {
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeFlapping, Reason: n.crashes.describe(), Since: now}
 	}
 	if reason := n.outages.whyFlapping(now); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFlapping, Reason: reason, Since: now}

@@ -70,6 +70,7 @@ type Monitor struct {
 	usage    map[string]map[string]Usage
 	heard    map[string]time.Time
 	refusing map[string][]string
+	backlogs map[string]backlogs
 	// requests has the context that all requests to a node share, by node.
 	requests map[string]requestScope
 }
@@ -78,7 +79,7 @@ type Monitor struct {
 func New(o Options) *Monitor {
 	return &Monitor{
 		Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{},
-		heard: map[string]time.Time{}, requests: map[string]requestScope{},
+		heard: map[string]time.Time{}, requests: map[string]requestScope{}, backlogs: map[string]backlogs{},
 	}
 }
 
@@ -271,7 +272,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
 		}
 		if n := p.machine.nodes[m.name]; n != nil {
-			n.Refuses = p.refusal(m.name)
+			n.Refuses, n.Stalled = p.refusal(m.name), p.stalled(m.name, now)
 			if p.Lookups != nil {
 				n.lookups = p.Lookups(c.Ctx(), m.name)
 			}
@@ -320,6 +321,7 @@ func (p *process) forget(names []string) {
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.known, func(name string, _ Node) bool { return !present[name] })
 	maps.DeleteFunc(p.usage, func(name string, _ map[string]Usage) bool { return !present[name] })
+	maps.DeleteFunc(p.backlogs, func(name string, _ backlogs) bool { return !present[name] })
 	maps.DeleteFunc(p.heard, func(name string, _ time.Time) bool { return !present[name] })
 	maps.DeleteFunc(p.requests, func(name string, _ requestScope) bool { return !present[name] })
 }

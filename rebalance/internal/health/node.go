@@ -40,6 +40,15 @@ type Node struct {
 	DiskWasFull bool
 	// Refuses is the reason why a bucket can't admit clients until it is reloaded, or "".
 	Refuses string
+	// Stalled is for how long the node has written none of its unpersisted changes to disk. It is 0
+	// until that has lasted for a minute.
+	Stalled time.Duration
+	// CrashingSince is the time of the engine's first crash while it is in a crash loop, or zero.
+	CrashingSince time.Time
+	// IsFlapping means that the node has gone down repeatedly, whether or not it is down now.
+	IsFlapping bool
+	// withoutTraffic lists, like FullBuckets, the buckets that have refused all writes for a while.
+	withoutTraffic string
 	// lookups is the last result of [Options].Lookups.
 	lookups string
 	Facts
@@ -78,8 +87,17 @@ func (n Node) HasNotLoaded(bucket string) bool {
 	return slices.Contains(strings.Fields(n.unserved), bucket)
 }
 
+// RefusesTraffic reports whether the node is up, but has had a bucket's traffic disabled for longer
+// than a flush or a failover needs.
+func (n Node) RefusesTraffic(bucket string) bool {
+	return n.State == cluster.NodeUp && slices.Contains(strings.Fields(n.withoutTraffic), bucket)
+}
+
 // IsFullFor reports whether the node takes no more data for a bucket. Each bucket has its own
 // memory quota, but all share the disk.
 func (n Node) IsFullFor(bucket string) bool {
+	if n.Problem == cluster.NodeNotPersisting {
+		return true // its memory will fill up, and it can't confirm that it has anything on disk
+	}
 	return n.Problem == cluster.NodeFull && (n.FullBuckets == "" || slices.Contains(strings.Fields(n.FullBuckets), bucket))
 }

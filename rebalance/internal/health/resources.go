@@ -60,6 +60,9 @@ type Usage struct {
 	Active *uint64 `json:",omitempty"`
 	// Operations counts the clients' reads, writes and deletions since the bucket was loaded.
 	Operations uint64 `json:",omitempty"`
+	// RefusesTraffic means that the bucket doesn't admit clients. Agents before 1.3 don't report
+	// it.
+	RefusesTraffic bool `json:",omitempty"`
 	// Connections are those of the whole engine, which only reports them with a bucket's
 	// statistics.
 	Connections cluster.NodeConnections `json:",omitzero"`
@@ -216,6 +219,7 @@ func (s statistics) usage() (u Usage, err error) {
 	if _, reported := s["curr_items"]; reported {
 		u.Active = new(number("curr_items"))
 	}
+	u.RefusesTraffic = s["ep_degraded_mode"] == "true" || s["ep_degraded_mode"] == "1"
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
 	// The first two statistics only count a write once it is on disk.
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update") + number("vb_active_queue_fill")

@@ -19,12 +19,17 @@ const (
 	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging
 	// disk reports no errors.
 	diskHangTimeout = 10 * time.Second
+	// trafficTimeout is how long a bucket may refuse clients. The manager itself disables traffic
+	// for a moment in a flush or a failover, and a restarted engine waits for the janitor.
+	trafficTimeout = 15 * time.Second
 )
 
 // failureCounters are the counters of one bucket, and when each last showed a failure.
 type failureCounters struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
+	// refusingSince is the time of the first of the checks in a row that found traffic disabled.
+	refusingSince time.Time
 	// staysAbove means that the bucket has been above its memory limit at the last two checks, and
 	// has accepted no write in between.
 	staysAbove bool
@@ -41,6 +46,9 @@ func (c failureCounters) after(u Usage, now time.Time) failureCounters {
 	}
 	if u.Disk.FailedReads > c.Disk.FailedReads {
 		c.readFailed = now
+	}
+	if !c.RefusesTraffic {
+		c.refusingSince = now
 	}
 	memory, was := u.Memory, c.Memory
 	accepted := memory.Accepted != was.Accepted
@@ -96,6 +104,18 @@ func outOfMemory(all map[string]failureCounters) string {
 	return strings.Join(buckets, " ")
 }
 
+// withoutTraffic returns [Node].withoutTraffic.
+func withoutTraffic(all map[string]failureCounters) string {
+	var buckets []string
+	for bucket, c := range all {
+		if c.RefusesTraffic && c.checked.Sub(c.refusingSince) >= trafficTimeout {
+			buckets = append(buckets, bucket)
+		}
+	}
+	slices.Sort(buckets)
+	return strings.Join(buckets, " ")
+}
+
 // readSigns evaluates the usage of all buckets. It returns their updated failure counters, why the
 // node takes no more data, and why the node can't read its disk.
 func readSigns(
@@ -104,7 +124,7 @@ func readSigns(
 	all = map[string]failureCounters{}
 	var reasons []string
 	for _, bucket := range slices.Sorted(maps.Keys(usage)) {
-		counters := failureCounters{Usage: usage[bucket], checked: now}
+		counters := failureCounters{Usage: usage[bucket], checked: now, refusingSince: now}
 		if was, known := before[bucket]; known {
 			counters = was.after(usage[bucket], now)
 		}

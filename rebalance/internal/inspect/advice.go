@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -91,7 +92,7 @@ func adviceForSwappedAgents(
 
 // allowForFailover adapts the advice for nodes that are down to a failover that is running, or that
 // the manager may start.
-func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
+func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf func(node string) health.Node) {
 	var down []string
 	for _, n := range status.Nodes {
 		active := slices.ContainsFunc(status.Members, func(m cluster.Member) bool {
@@ -107,8 +108,20 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
 	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
 		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
-		status.Advice[i] = cluster.Remedy(advice.NodesDownWatched(down))
+		if !slices.ContainsFunc(down, func(node string) bool { return evadesFailover(healthOf(node), auto.After.Duration()) }) {
+			status.Advice[i] = cluster.Remedy(advice.NodesDownWatched(down))
+		}
 	}
+}
+
+// evadesFailover reports whether waiting for a node's automatic failover may never end. A node that
+// keeps coming back restarts the timer each time. A crash loop doesn't, but if its time has run out
+// and the node is still a member, something else prevents the failover.
+func evadesFailover(n health.Node, after time.Duration) bool {
+	if n.CrashingSince.IsZero() {
+		return n.IsFlapping
+	}
+	return time.Since(n.CrashingSince) > after
 }
 
 // startOrFailOver advises starting the nodes in down, or failing them over. It doesn't suggest a
@@ -171,7 +184,7 @@ func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
 }
 
 func badDisk(n cluster.NodeStatus) bool {
-	return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing
+	return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing || n.Problem == cluster.NodeNotPersisting
 }
 
 // neededFor returns the nodes that have the data that a failover would lose.

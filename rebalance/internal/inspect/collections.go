@@ -12,19 +12,23 @@ import (
 )
 
 // collectionProblems says why a bucket's servers can't agree on its collections, and what to do.
-func collectionProblems(doc store.BucketDoc) (problems []string, ways []cluster.Remedy) {
+func collectionProblems(doc store.BucketDoc) (problems []cluster.HealthProblem, ways []cluster.Remedy) {
+	add := func(text string, nodes ...string) {
+		problems = append(problems, cluster.HealthProblem{Kind: cluster.ProblemCollections, Nodes: nodes, Text: text})
+	}
 	record, err := collections.ParseRecord(doc.Collections)
 	if err != nil {
-		return []string{err.Error()}, nil
+		add(err.Error())
+		return problems, nil
 	}
 	for _, node := range slices.Sorted(maps.Keys(record.Refusals)) {
-		problems = append(problems, fmt.Sprintf("%s refuses the bucket's collections: %s", node, record.Refusals[node]))
+		add(fmt.Sprintf("%s refuses the bucket's collections: %s", node, record.Refusals[node]), node)
 	}
 	c := record.Conflict
 	if c == nil {
 		return problems, nil
 	}
-	problems = append(problems, fmt.Sprintf("its collections are in conflict, so they can't change and no active may move: %v", c))
+	add(fmt.Sprintf("its collections are in conflict, so they can't change and no active may move: %v", c)) // it concerns all nodes
 	ways = append(ways, cluster.Remedy(advice.SaveConflictingCollections(doc.Name)))
 	if c.HasDroppedScope() {
 		return problems, append(ways, cluster.Remedy(advice.DropOrphanedCollection(doc.Name, c[1].WithID())))

@@ -56,6 +56,7 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	if err != nil {
 		out <- prometheus.NewInvalidMetric(vbucketsDesc, err)
 	}
+	in.collectClients(out, docs)
 	statuses := in.NodeStatuses()
 	for _, doc := range docs {
 		collectBackup(out, doc.Name, in.Members.Latest().Backups[doc.UUID])

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/clientcheck"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
@@ -59,7 +60,10 @@ type Parts struct {
 		Node(name string) health.Node
 		Documents(node, bucket string) *uint64
 		Memory(node, bucket string) health.Memory
+		Unpersisted(node, bucket string) (age time.Duration, isKnown bool)
 	}
+	// ClientCheck returns what the attempts to connect as a new client have found.
+	ClientCheck func() clientcheck.Report
 	// Engines is only used for queries.
 	Engines      enginecmd.Send
 	Identity     func() cluster.ClusterIdentity
@@ -69,7 +73,7 @@ type Parts struct {
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
 	// Differences lists the engines whose settings for a bucket differ from those in the store.
-	Differences func(config cluster.BucketConfig, servers []string) []string
+	Differences func(config cluster.BucketConfig, servers []string) []cluster.HealthProblem
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure
 

@@ -96,7 +96,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	if swapped := adviceForSwappedAgents(status.Members, status.Nodes, in.AgentAnswers); swapped != nil {
 		status.Advice = swapped
 	}
-	allowForFailover(&status, docs)
+	allowForFailover(&status, docs, in.Health.Node)
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
 	waited := false // for nodes that didn't answer the janitor
 	for _, doc := range docs {
@@ -145,6 +145,8 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))
 		}
 	}
+	status.ClientProblems, status.Warnings = in.clientProblems(docs), append(status.Warnings, in.ClientCheck().Warnings...)
+	status.Advice = slices.Concat(adviceForStalledDisks(status, docs), status.Advice, adviceForClients(status.ClientProblems))
 	in.Forecaster.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.ForecastTimeout)
 	defer cancel()
@@ -154,11 +156,11 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			stored.VBuckets, stored.Replicas = doc.VBuckets, doc.Replicas
 			bucket = settings.Merge(bucket, settings.WithDefaults(stored.BucketConfig))
 			bucket.BucketSettings, bucket.Compaction = stored.BucketSettings, stored.Compaction // empty until they are learned
-			bucket.Problems = append(bucket.Problems, in.Differences(stored.BucketConfig, doc.Servers)...)
+			addProblems(&bucket, in.Differences(stored.BucketConfig, doc.Servers)...)
 			bucket.Limits = ttlWarnings(stored, doc)
 		}
 		disagreements, ways := collectionProblems(doc)
-		bucket.Problems = slices.Concat(bucket.Problems, in.tombstoneProblems(doc), disagreements)
+		addProblems(&bucket, slices.Concat(in.tombstoneProblems(doc), disagreements)...)
 		status.Advice = append(status.Advice, ways...)
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
 		bucket.Limits = slices.Concat(
@@ -183,7 +185,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		if err != nil {
 			return status, err
 		}
-		status.Warnings = append(status.Warnings, warnings...)
+		status.Warnings = slices.Concat(status.Warnings, warnings, in.unpersistedWarnings(doc))
 		if withForecast {
 			bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
 		}
@@ -235,7 +237,7 @@ func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketS
 		Map: summarise(doc), Checked: last.Run.Ended, Kept: last.Bucket.Kept, KeptChanges: last.Bucket.KeptChanges,
 	}
 	for _, err := range last.Bucket.Errs {
-		s.Problems = append(s.Problems, err.Error())
+		addProblems(&s, repairProblem(err))
 	}
 	for _, held := range cluster.DescribeHolds(last.Bucket.Held) {
 		if !wasRecreated(doc, held.VB, last.Bucket.Held[held.VB]) {

@@ -12,7 +12,7 @@ import (
 
 // tombstoneProblems says on which servers a bucket has little room for documents because of its
 // tombstone age.
-func (in *Inspector) tombstoneProblems(doc store.BucketDoc) (problems []string) {
+func (in *Inspector) tombstoneProblems(doc store.BucketDoc) (problems []cluster.HealthProblem) {
 	check := func(isFull func(health.Memory) bool, format string) {
 		full := slices.DeleteFunc(slices.Clone(doc.Servers), func(node string) bool {
 			return in.Health.Node(node).State != cluster.NodeUp || !isFull(in.Health.Memory(node, doc.Name))
@@ -24,7 +24,8 @@ func (in *Inspector) tombstoneProblems(doc store.BucketDoc) (problems []string) 
 		if age := in.Health.Memory(full[0], doc.Name).Ephemeral.TombstoneAge; age >= 0 {
 			lasts = age.String()
 		}
-		problems = append(problems, fmt.Sprintf(format, strings.Join(full, ", "), lasts)+". Lower its tombstone age, or raise its quota")
+		text := fmt.Sprintf(format, strings.Join(full, ", "), lasts) + ". Lower its tombstone age, or raise its quota"
+		problems = append(problems, cluster.HealthProblem{Kind: cluster.ProblemTombstones, Nodes: full, Text: text})
 	}
 	check(health.Memory.IsFullOfTombstones, "tombstones fill its memory on %s, where they last %s")
 	if problems == nil {

@@ -82,6 +82,7 @@ func New(parts *Parts) *Janitor {
 		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts}, Findings: parts.Buckets.Findings,
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
 		HandedOver: func(bucket string) []string { return parts.Members.Latest().Healing.HandedOver(bucket) },
+		Polled:     j.recordPersistence,
 		MayBeEphemeral: func(ctx context.Context, bucket string) bool {
 			config, err := parts.Creator.Config(ctx, bucket)
 			return err != nil || config.Kind == cluster.Ephemeral // a wrong guess only costs some reads
@@ -322,6 +323,7 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 		options.ConnectTimeout = connectTimeout
 	} else if request.Reason == ReasonDemand {
 		options.ConnectTimeout = commandConnectTimeout
+		p.forgetAdmissions(ctx, bucket)
 	}
 	options.Replaced = settings.NamesOf(p.Members.FailedOver())
 	result := p.Bucket(ctx, bucket, options)

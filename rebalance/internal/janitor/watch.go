@@ -7,9 +7,11 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -72,4 +74,15 @@ func (j *Janitor) watch(ctx context.Context) error {
 		})
 	}
 	return group.Wait()
+}
+
+// recordPersistence lets the health monitor see whether the changes in a poll's answers reach the
+// disks.
+func (j *Janitor) recordPersistence(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time) {
+	if config, err := j.Creator.Config(ctx, bucket); err != nil || config.Kind == cluster.Ephemeral {
+		return // after an error, the bucket has been deleted, or the poll reports that the store fails
+	}
+	for node, answer := range answers {
+		j.Health.RecordCopies(node, bucket, answer, asked)
+	}
 }

@@ -187,6 +187,11 @@ func isForeign(err error, twoNames bool) bool {
 	return errors.As(err, &taken) || (!twoNames && errors.As(err, &names))
 }
 
+// IsHold reports whether err is one of the reasons for which a bucket is held.
+func IsHold(err error) bool {
+	return newer(err) || errors.Is(err, ErrNotCompared) || errors.Is(err, ErrNobodyAnswered)
+}
+
 // newer reports whether a bucket's nodes have, or may have, something newer than the store.
 func newer(err error) bool {
 	var older *cluster.StoreOlderError

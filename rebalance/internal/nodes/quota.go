@@ -118,11 +118,11 @@ func (r *Reported) noteQuotaProblem(at bucketOn, problem string) {
 	r.visit(at, func(known *report) { known.quotaProblem = problem })
 }
 
-func (r *Reported) quotaProblems(bucket string, servers []string) (problems []string) {
+func (r *Reported) quotaProblems(bucket string, servers []string) (problems []cluster.HealthProblem) {
 	for _, node := range servers {
 		r.visit(bucketOn{bucket, node}, func(known *report) {
 			if known.quotaProblem != "" {
-				problems = append(problems, known.quotaProblem)
+				problems = append(problems, settings.Problemf([]string{node}, "%s", known.quotaProblem))
 			}
 		})
 	}

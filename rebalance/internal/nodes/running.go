@@ -3,7 +3,6 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"path"
 	"slices"
@@ -130,7 +129,7 @@ func (r *Reported) failures(bucket string, nodes []string) map[string]error {
 
 // Differences describes the servers on which a bucket differs from its stored settings,
 // with advice.
-func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (problems []string) {
+func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (problems []cluster.HealthProblem) {
 	running := r.on(config.Name, servers)
 	stored, byPath := config.Directory+"/"+config.Name, map[string][]string{}
 	for _, node := range servers {
@@ -140,13 +139,14 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 		}
 	}
 	for _, current := range slices.Sorted(maps.Keys(byPath)) {
-		problems = append(problems, fmt.Sprintf("the files on %s are in %q, but a restarted engine would look in %q, as the store says. %v",
+		problems = append(problems, settings.Problemf(byPath[current],
+			"the files on %s are in %q, but a restarted engine would look in %q, as the store says. %v",
 			strings.Join(byPath[current], ", "), current, stored, advice.OtherDirectory(config.Name)))
 	}
 	for _, group := range byStorage(running) {
 		if group.storage != storageOf(config) {
 			problems = append(problems,
-				fmt.Sprintf("it is %v, but a restarted engine would make it %v, as the store says, and start empty. "+
+				settings.Problemf(group.nodes, "it is %v, but a restarted engine would make it %v, as the store says, and start empty. "+
 					"Replace such nodes before their engines restart", group, storageOf(config)))
 		}
 	}

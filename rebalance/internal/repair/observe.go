@@ -30,6 +30,9 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	// A slow node delays the whole poll, so skip nodes without copies.
 	nodes, asked := lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes())), r.now()
 	answers := r.begin(doc.Name).queryWithin(ctx, insync.WatchInterval, nodes)
+	if r.Polled != nil {
+		r.Polled(ctx, doc.Name, answers, asked)
+	}
 	in := insync.Poll{At: asked, Map: doc.Map, Answers: answers}
 	sources, purged := r.readSources(ctx, doc.Name, in)
 	latest, err := r.Maps.Get(ctx, doc.Name)

@@ -32,6 +32,8 @@ type Env struct {
 	Log      *slog.Logger
 	// MayBeEphemeral is nil if all buckets are persistent.
 	MayBeEphemeral func(ctx context.Context, bucket string) bool
+	// Polled gets the answers to each poll of [Repairer.Watch]. It may be nil.
+	Polled func(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time)
 	// HandedOver returns the nodes that have left a bucket in a handover, until their return is
 	// complete. It may be nil.
 	HandedOver func(bucket string) []string

@@ -221,7 +221,7 @@ const byHand = "those engines by hand, one at a time: a rolling restart would wa
 
 // Differences describes what is wrong with the settings on a bucket's servers. failures holds, by
 // node, the error of the last attempt to learn or correct the settings.
-func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []string) {
+func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []cluster.HealthProblem) {
 	answered := slices.Sorted(maps.Keys(reports))
 	because := func(nodes []string) string {
 		if i := slices.IndexFunc(nodes, func(node string) bool { return failures[node] != nil }); i >= 0 {
@@ -231,7 +231,9 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 	}
 	for _, s := range tracked(b.Kind) {
 		if s.In(b) == "" {
-			problems = append(problems, s.describeUnlearned(b, reports, lists.Exclude(servers, answered...), because(answered))...)
+			for _, text := range s.describeUnlearned(b, reports, lists.Exclude(servers, answered...), because(answered)) {
+				problems = append(problems, Problemf(servers, "%s", text))
+			}
 			continue
 		}
 		wrong := tally{}
@@ -240,17 +242,22 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 			wrong[value] = append(wrong[value], node)
 		}
 		for _, value := range wrong.values() {
-			problems = append(problems, s.describeUncorrected(b, value, wrong[value], because(wrong[value])))
+			problems = append(problems, Problemf(wrong[value], "%s", s.describeUncorrected(b, value, wrong[value], because(wrong[value]))))
 		}
 	}
 	unsafe := lists.Keep(answered, func(node string) bool {
 		return !slices.Contains([]string{"", "disabled"}, reports[node][fallbackStat])
 	})
 	if len(unsafe) > 0 {
-		problems = append(problems, fmt.Sprintf("durability_impossible_fallback is set on %s, so a durable write may be acknowledged "+
+		problems = append(problems, Problemf(unsafe, "durability_impossible_fallback is set on %s, so a durable write may be acknowledged "+
 			"without a replica, and lost in a failover. Disable it there, or restart %s", strings.Join(unsafe, ", "), byHand))
 	}
 	return problems
+}
+
+// Problemf returns a problem with the settings that a bucket has on some nodes.
+func Problemf(nodes []string, format string, args ...any) cluster.HealthProblem {
+	return cluster.HealthProblem{Kind: cluster.ProblemSettings, Nodes: nodes, Text: fmt.Sprintf(format, args...)}
 }
 
 // describeUnlearned describes a setting that the store lacks, if a restart would change

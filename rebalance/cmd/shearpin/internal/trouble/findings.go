@@ -40,9 +40,21 @@ func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 func Warnings(all []cluster.NodeWarning) []Finding {
 	names, lines := make([]string, len(all)), make([]string, len(all))
 	for i, w := range all {
-		names[i], lines[i] = w.Node, w.Node+": "+w.Text
+		names[i], lines[i] = w.Node, w.Text
+		if w.Node != "" {
+			lines[i] = w.Node + ": " + w.Text
+		}
 	}
 	return each(Warning, advice.Once(names, lines))
+}
+
+// ClientProblems returns findings that say why new clients can't work.
+func ClientProblems(problems []cluster.HealthProblem) []Finding {
+	lines := make([]string, len(problems))
+	for i, p := range problems {
+		lines[i] = p.Text
+	}
+	return each(Critical, lines)
 }
 
 // Contested returns findings that explain why the manager leaves the contested members unchanged.

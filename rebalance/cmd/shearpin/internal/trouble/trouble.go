@@ -126,6 +126,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		r.add(outage)
 	}
 	r.add(Contested(s.Contested)...)
+	r.add(ClientProblems(s.ClientProblems)...)
 	r.nodes(others)
 	r.add(Warnings(s.Warnings)...)
 	r.replications(s.Status, broken)

@@ -1,0 +1,33 @@
+package rebalance
+
+import (
+	"net"
+
+	"github.com/shearpin/shearpin/rebalance/internal/clientcheck"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+func (c *Cluster) newClientCheck() *clientcheck.Checker {
+	o := clientcheck.Options{Ports: c.clientPorts, Dial: c.config.Dial, Log: c.log.With("part", clientcheck.Name)}
+	if settings.Encrypted(c.config) {
+		o.TLS = settings.Encryption(c.config)
+	}
+	return &clientcheck.Checker{Options: o}
+}
+
+// clientPorts returns the ports that clients are told to use, and whether their nodes are up.
+func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
+	ports := map[clientcheck.Port]bool{}
+	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true}
+	managementHost, _, _ := net.SplitHostPort(management.Addr)
+	for _, node := range c.members.Active() {
+		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = c.health.Node(node.Name).State == NodeUp
+		if host, _, _ := net.SplitHostPort(node.Addr); host == managementHost && management.Node == "" {
+			management.Node = node.Name
+		}
+	}
+	if management.Addr != "" {
+		ports[management] = true
+	}
+	return ports
+}

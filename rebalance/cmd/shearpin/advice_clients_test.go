@@ -1,0 +1,88 @@
+package main
+
+import (
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/test/long"
+)
+
+// awaitProblem waits until the status has a text, and requires that the cluster then isn't healthy.
+// These problems take up to two minutes to show.
+func (c *faultyCluster) awaitProblem(text string) (printed string) {
+	c.t.Helper()
+	require.Eventually(c.t, func() bool {
+		printed, _ = c.run("shearpin status")
+		return strings.Contains(printed, text)
+	}, 2*time.Minute+within, time.Second, text)
+	waited, err := c.run("shearpin wait --healthy --timeout 1s")
+	require.Error(c.t, err)
+	require.Contains(c.t, waited, text)
+	return printed
+}
+
+func TestTheStatusSaysWhyNewClientsCannotWork(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	t.Run("no connections", func(t *testing.T) {
+		t.Parallel()
+		c := newFaultyCluster(t, 2, 2, 1)
+		c.stop()
+		isCheck := func(f mcbp.Frame) bool { return string(f.Key()) == "shearpin-client-check" }
+		closing, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1", Where: isCheck}, Do: fault.Close{}})
+		require.NoError(t, err)
+		c.start()
+		c.reads(c.awaitProblem("n1: new clients can't connect"), advice.NoClientConnections([]string{"n1"}))
+		closing.Remove()
+		c.healthy()
+	})
+	t.Run("no management port", func(t *testing.T) {
+		t.Parallel()
+		c := newFaultyCluster(t, 2, 2, 1)
+		c.stop()
+		closing, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		defer closing.Close()
+		go func() {
+			for conn, err := closing.Accept(); err == nil; conn, err = closing.Accept() {
+				conn.Close()
+			}
+		}()
+		c.rest += "management: {listen: '127.0.0.1:0', advertise: '" + closing.Addr().String() + "'}\n"
+		c.configure(2)
+		c.start()
+		c.reads(c.awaitProblem("can't connect to the management port"), advice.NoManagementPort())
+	})
+	t.Run("disabled traffic", func(t *testing.T) {
+		t.Parallel()
+		c := newFaultyCluster(t, 2, 2, 1)
+		require.NoError(t, c.connect(1).DisableTraffic(t.Context()))
+		c.follow(c.awaitProblem("traffic is disabled"), advice.TrafficDisabled())
+		c.healthy()
+		c.load()
+	})
+}
+
+func TestTheStatusSaysHowToSaveWhatAnEngineDoesNotPersist(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	for replicas, cure := range []advice.Advice{advice.NotPersistingOnlyCopies("n2"), advice.NotPersisting("n2")} {
+		t.Run(cure.Command, func(t *testing.T) {
+			t.Parallel()
+			c := newFaultyCluster(t, 3, 3, replicas)
+			_, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n2"}, Do: fault.SlowDisk{}})
+			require.NoError(t, err)
+			c.load()
+			c.follow(c.awaitProblem("written none of its latest changes"), cure)
+			c.nodes[2].Kill()
+			c.requireDocuments()
+		})
+	}
+}

@@ -1,0 +1,46 @@
+package advice
+
+// Clients that can't connect, and writes that don't reach the disk.
+
+// NoClientConnections is for engines whose client ports refuse or close new connections.
+func NoClientConnections(nodes []string) Advice {
+	return Advice{Text: "On " + And(nodes) + ", check that the engine listens on the node's address, that no firewall blocks it, and that it " +
+		"has connections left. Clients get max_connections minus system_connections, which are set in daemon.settings_file"}
+}
+
+// BadCertificates is for engines or a management port whose certificates clients can't accept.
+func BadCertificates() Advice {
+	return Advice{
+		"Replace the certificates, including an issuer that has expired. If init has made them, renew them",
+		command("machines renew"),
+	}
+}
+
+// NoManagementPort is for a management port that refuses or closes new connections.
+func NoManagementPort() Advice {
+	return Advice{Text: "Check that management.advertise leads to the manager that leads, and that no firewall blocks it. " +
+		"SDKs need that port to manage collections, and some need it to start"}
+}
+
+// TrafficDisabled is for engines that somebody has told to refuse writes.
+func TrafficDisabled() Advice {
+	return Advice{"Unless somebody has disabled traffic on purpose, let the janitor enable it again", command("janitor")}
+}
+
+// NotPersisting is for an engine that has stopped writing to disk, if other nodes have replicas.
+func NotPersisting(node string) Advice {
+	return Advice{
+		"The latest changes on " + node + " are only in memory, so don't restart its engine yet. First hand its vbuckets over; " +
+			"then restart the engine, add the node back and rebalance",
+		command("failover --graceful", node),
+	}
+}
+
+// NotPersistingOnlyCopies replaces [NotPersisting] if some of the node's vbuckets have no replica.
+func NotPersistingOnlyCopies(node string) Advice {
+	return Advice{
+		"The latest changes on " + node + " are only in its memory, and some have no replica, so don't restart its engine yet. " +
+			"First move its data to the other nodes",
+		command("rebalance --remove", node),
+	}
+}

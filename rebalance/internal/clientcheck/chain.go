@@ -1,0 +1,79 @@
+package clientcheck
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+)
+
+// judgeChain decides whether a client would accept the certificates that a port has presented, leaf
+// first. own has the manager's CAs, which stand in for the client's.
+func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now time.Time) result {
+	leaf := presented[0]
+	options := x509.VerifyOptions{Roots: own.RootCAs, Intermediates: x509.NewCertPool(), CurrentTime: now}
+	for _, issuer := range presented[1:] {
+		options.Intermediates.AddCert(issuer)
+	}
+	chains, unverified := leaf.Verify(options)
+	if unverified != nil { // if the chain was valid once, we learn which of its certificates has expired
+		options.CurrentTime = slices.MaxFunc(presented, func(a, b *x509.Certificate) int { return a.NotBefore.Compare(b.NotBefore) }).NotBefore
+		if chains, _ = leaf.Verify(options); len(chains) == 0 {
+			chains = [][]*x509.Certificate{presented}
+		}
+	}
+	var r result
+	for _, chain := range chains { // clients can use the chain that lasts longest
+		if first := firstToExpire(chain); first.expires.After(r.first.expires) {
+			r.first = first
+		}
+	}
+
+	// The manager's CAs are those of the engines, if it has any. The management port may have
+	// another.
+	mayLackCA := own.RootCAs == nil || port.IsManagement
+	wrongName := checkName(leaf, port.Addr, own.ServerName)
+	switch {
+	case own.InsecureSkipVerify: // the embedder has chosen not to verify, and so may its clients
+	case now.After(r.first.expires):
+		r.failure, r.reason = cluster.ProblemCertificate, r.first.describe(now)
+	case wrongName != nil:
+		r.failure, r.reason = cluster.ProblemCertificate, printable.Line(wrongName.Error())
+	case mayLackCA && isUnknownCA(unverified):
+		r.isInconclusive, r.reason = true, fmt.Sprintf("it doesn't have the CA %q, which has issued the port's certificate", name(leaf.Issuer))
+	case unverified != nil:
+		r.failure, r.reason = cluster.ProblemCertificate, printable.Line(unverified.Error())
+	}
+	return r
+}
+
+func isUnknownCA(err error) bool {
+	return errors.As(err, new(x509.UnknownAuthorityError)) || errors.As(err, new(x509.SystemRootsError))
+}
+
+// checkName requires the host of addr. If the manager is told to expect another name, clients
+// presumably are too.
+func checkName(leaf *x509.Certificate, addr, otherName string) error {
+	if otherName != "" && leaf.VerifyHostname(otherName) == nil {
+		return nil
+	}
+	host, _, _ := net.SplitHostPort(addr)
+	host, _, _ = strings.Cut(host, "%") // certificates have no IPv6 zones
+	return leaf.VerifyHostname(host)
+}
+
+func firstToExpire(chain []*x509.Certificate) certificate {
+	first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+	return certificate{name(first.Subject), first.NotAfter}
+}
+
+func name(n pkix.Name) string { return printable.Line(cmp.Or(n.CommonName, n.String())) }

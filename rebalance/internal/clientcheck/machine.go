@@ -1,0 +1,178 @@
+// Package clientcheck finds out whether a new client can connect to the cluster.
+//
+// The manager's own connections prove nothing about that. They stay open for weeks, and may use an
+// engine's system port. So about twice a minute, this package opens a new connection to the client
+// port of each engine, and to the management port, as an SDK would. It doesn't log in, and writes
+// no document.
+//
+// The results only go into the status. Package healing never sees them, so they neither cause nor
+// prevent a failover, a return or a rebalance.
+package clientcheck
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+const (
+	// interval is the usual time between two attempts on one port.
+	interval = 30 * time.Second
+	// shortInterval applies to a port that has a problem, so that its cure shows soon. It also
+	// applies to a port that has never worked, so that a new leader soon knows what the last one
+	// knew.
+	shortInterval = 5 * time.Second
+	// maxFailures is how many attempts must fail in a row before the port has a problem.
+	maxFailures = 3
+	// ExpiryWarning is how long before its expiry a certificate causes a warning.
+	ExpiryWarning = 14 * 24 * time.Hour
+)
+
+// Port is an address that clients connect to.
+type Port struct {
+	// Node is the member whose machine has the port. It is empty for a management port on a machine
+	// without a node.
+	Node         string
+	Addr         string
+	IsManagement bool
+}
+
+// result is the outcome of one attempt to connect. The zero value is a success without TLS.
+type result struct {
+	// failure is empty unless a client would have failed too. reason says what happened.
+	failure cluster.ProblemKind
+	reason  string
+	// isInconclusive means that the attempt has failed for a reason that may only concern the
+	// manager, such as a missing route or CA. reason then has that.
+	isInconclusive bool
+	// first is the certificate of the port's chain that expires first.
+	first certificate
+}
+
+type certificate struct {
+	subject string
+	expires time.Time
+}
+
+// history is what is known about one port.
+type history struct {
+	last result
+	// failures counts the attempts in a row that have failed, or those that were inconclusive.
+	failures int
+	// hasWorked means that some attempt has succeeded since this manager began to lead.
+	hasWorked bool
+	// isUp means that the port's node is up. Otherwise the port isn't tried and nothing is reported
+	// about it, because the node's state already says more.
+	isUp      bool
+	isRunning bool
+	next      time.Time
+}
+
+// machine decides when each port is tried, and what the results mean.
+type machine map[Port]*history
+
+// due follows the current ports, and returns those to try now. isUp has all ports, and says whether
+// their nodes are up.
+func (m machine) due(isUp map[Port]bool, now time.Time) (ports []Port) {
+	maps.DeleteFunc(m, func(port Port, _ *history) bool { _, exists := isUp[port]; return !exists })
+	for port := range isUp {
+		if m[port] == nil {
+			m[port] = &history{}
+		}
+		h := m[port]
+		hasReturned := isUp[port] && !h.isUp // a restart may have been the cure
+		h.isUp = isUp[port]
+		if h.isUp && !h.isRunning && (hasReturned || !now.Before(h.next)) {
+			h.isRunning = true
+			ports = append(ports, port)
+		}
+	}
+	return ports
+}
+
+// handleResult records the outcome of an attempt that [machine.due] has asked for.
+func (m machine) handleResult(port Port, r result, now time.Time) {
+	h := m[port]
+	if h == nil {
+		return // the node has been removed meanwhile
+	}
+	if r.isInconclusive != h.last.isInconclusive {
+		h.failures = 0
+	}
+	h.isRunning, h.last, h.next = false, r, now.Add(interval)
+	if r.failure == "" && !r.isInconclusive {
+		h.failures, h.hasWorked = 0, true
+		return
+	}
+	h.failures++
+	if r.failure != "" && (h.failures >= maxFailures || !h.hasWorked) {
+		h.next = now.Add(shortInterval)
+	}
+}
+
+// Report has the findings about all ports.
+type Report struct {
+	Problems []cluster.HealthProblem
+	Warnings []cluster.NodeWarning
+}
+
+func (m machine) report(now time.Time) (r Report) {
+	for _, port := range slices.SortedFunc(maps.Keys(m), comparePorts) {
+		h := m[port]
+		if !h.isUp {
+			continue
+		}
+		if h.failures >= maxFailures && h.last.failure != "" {
+			r.Problems = append(r.Problems, port.problem(h.last))
+			continue
+		}
+		if h.failures >= maxFailures {
+			r.Warnings = append(r.Warnings, port.warning(cluster.WarningUnchecked,
+				"the manager can't check whether new clients can connect to %s: %s", port.describe(), h.last.reason))
+		}
+		if first := h.last.first; !first.expires.IsZero() && first.expires.Sub(now) < ExpiryWarning {
+			r.Warnings = append(r.Warnings, port.warning(cluster.WarningCertificate,
+				"on %s, %s. No new client can connect after that time", port.describe(), first.describe(now)))
+		}
+	}
+	return r
+}
+
+func comparePorts(a, b Port) int {
+	return slices.Compare([]string{a.Node, a.Addr}, []string{b.Node, b.Addr})
+}
+
+func (p Port) describe() string {
+	if p.IsManagement {
+		return "the management port " + p.Addr
+	}
+	return "its client port " + p.Addr
+}
+
+func (p Port) problem(r result) cluster.HealthProblem {
+	problem := cluster.HealthProblem{Kind: r.failure, Text: fmt.Sprintf("new clients can't connect to %s: %s", p.describe(), r.reason)}
+	if !p.IsManagement {
+		problem.Text = p.Node + ": " + problem.Text
+	} else if r.failure == cluster.ProblemConnection {
+		problem.Kind = cluster.ProblemManagement
+	}
+	if p.Node != "" {
+		problem.Nodes = []string{p.Node}
+	}
+	return problem
+}
+
+func (p Port) warning(kind cluster.WarningKind, format string, args ...any) cluster.NodeWarning {
+	return cluster.NodeWarning{Node: p.Node, Kind: kind, Text: fmt.Sprintf(format, args...)}
+}
+
+func (c certificate) describe(now time.Time) string {
+	verb := "expires"
+	if now.After(c.expires) {
+		verb = "expired"
+	}
+	return fmt.Sprintf("the certificate of %q %s at %s", c.subject, verb, c.expires.UTC().Format(time.RFC3339))
+}

@@ -1,0 +1,76 @@
+package health
+
+import (
+	"fmt"
+	"time"
+)
+
+// An engine that crashes soon after each start is never down for long, so the time that a failover
+// waits for would start again and again. This file recognises such a crash loop.
+//
+// Only the end of the engine's process counts, which shows as a refused connection. A network that
+// comes and goes makes a node silent instead.
+
+const (
+	// loopCrashes is the number of early crashes in a row that make a crash loop.
+	loopCrashes = 3
+	// stableUptime is how long an engine must run before its crash no longer counts as early.
+	stableUptime = time.Minute
+)
+
+// crashLoop counts the early crashes of an engine. The zero value has seen none.
+type crashLoop struct {
+	// isStopped means that the engine has refused a connection, and hasn't accepted one since.
+	isStopped bool
+	// started is when the engine accepted a connection after it had been stopped. It is zero while
+	// the engine is stopped, and if its start wasn't seen.
+	started time.Time
+	// count is the number of early crashes in a row. first is when the first of them happened.
+	count int
+	first time.Time
+}
+
+// handleExit records that the engine refuses connections. isClean means that it was told to stop.
+func (l *crashLoop) handleExit(isClean bool, now time.Time) {
+	wasEarly := !l.started.IsZero() && now.Sub(l.started) < stableUptime
+	switch {
+	case isClean:
+		*l = crashLoop{isStopped: true}
+	case l.isStopped: // this crash has been counted
+	case !wasEarly:
+		*l = crashLoop{isStopped: true}
+	case l.count == 0:
+		*l = crashLoop{isStopped: true, count: 1, first: now}
+	default:
+		*l = crashLoop{isStopped: true, count: l.count + 1, first: l.first}
+	}
+}
+
+// handleStart records that the engine accepts a connection.
+func (l *crashLoop) handleStart(now time.Time) {
+	if l.isStopped {
+		l.isStopped, l.started = false, now
+	}
+}
+
+// handleCleanStop forgets the crashes if one of them turns out to have been a clean stop. An
+// agent may only report that once the engine is back.
+func (l *crashLoop) handleCleanStop(at time.Time) {
+	if l.count > 0 && at.After(l.first) {
+		l.count = 0
+	}
+}
+
+// since returns the time of the first crash if the engine is in a crash loop, and otherwise zero.
+func (l *crashLoop) since(now time.Time) time.Time {
+	isStable := !l.isStopped && now.Sub(l.started) >= stableUptime
+	if l.count < loopCrashes || isStable {
+		return time.Time{}
+	}
+	return l.first
+}
+
+func (l *crashLoop) describe() string {
+	return fmt.Sprintf("its engine has crashed %d times since %s, each time within a minute of its start; its log says why",
+		l.count, formatTime(l.first))
+}

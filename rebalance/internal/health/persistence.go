@@ -1,0 +1,180 @@
+package health
+
+import (
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// An engine can stop writing to disk without any failed or pending operation, so its counters don't
+// show that. The seqnos do: each copy has a high seqno and a persisted seqno, which the manager
+// polls anyway. This file follows the gap between the two.
+
+const (
+	// stallTimeout is how long a node may have unpersisted changes while none of its copies
+	// persists anything. A slow disk stays below that, because it finishes a flush now and then.
+	stallTimeout = time.Minute
+	// unpersistedWarning is the age of an unpersisted change that causes a warning.
+	unpersistedWarning = 5 * time.Minute
+	// pollLifetime is how long a poll counts as current. After a longer gap, nothing is known about
+	// what the node did meanwhile, so the times start again.
+	pollLifetime = 10 * time.Second
+	// A copy that is behind gets a new mark after markInterval, up to maxMarks.
+	markInterval = 15 * time.Second
+	maxMarks     = 64
+)
+
+// mark says that a copy had reached a seqno at a certain time.
+type mark struct {
+	seqno uint64
+	at    time.Time
+}
+
+// backlog follows the unpersisted changes of one bucket on one node.
+type backlog struct {
+	// copies is the answer to the latest poll, and polled is when that was asked.
+	copies map[uint16]workercmd.Copy
+	load   string
+	polled time.Time
+	// marks has the marks that each copy has yet to persist, oldest first. It has no entry for a
+	// copy that has everything on disk.
+	marks map[uint16][]mark
+	// advanced is the time of the latest poll that found a higher persisted seqno in any copy.
+	advanced time.Time
+}
+
+// observe takes in the answer to a poll.
+func (b *backlog) observe(answer workercmd.Copies, now time.Time) {
+	if answer.Load != b.load || now.Sub(b.polled) > pollLifetime {
+		*b = backlog{load: answer.Load, marks: map[uint16][]mark{}}
+	}
+	before := b.copies
+	b.copies, b.polled = answer.Copies, now
+	if lists.Shared(before, answer.Copies) {
+		return // nothing has changed
+	}
+	maps.DeleteFunc(b.marks, func(vb uint16, _ []mark) bool { _, exists := answer.Copies[vb]; return !exists })
+	for vb, c := range answer.Copies {
+		was, existed := before[vb]
+		if existed && c.Persisted > was.Persisted {
+			b.advanced = now
+		}
+		if c.HighSeqno < was.HighSeqno { // it has been rolled back or rebuilt
+			delete(b.marks, vb)
+		}
+		b.follow(vb, c, now)
+	}
+}
+
+// follow drops the marks that a copy has persisted, and marks its newer changes.
+func (b *backlog) follow(vb uint16, c workercmd.Copy, now time.Time) {
+	marks := b.marks[vb]
+	for len(marks) > 0 && marks[0].seqno <= c.Persisted {
+		marks = marks[1:]
+	}
+	if c.HighSeqno <= c.Persisted {
+		delete(b.marks, vb)
+		return
+	}
+	isDue := len(marks) == 0 || now.Sub(marks[len(marks)-1].at) >= markInterval
+	if isDue && len(marks) < maxMarks {
+		marks = append(marks, mark{c.HighSeqno, now})
+	}
+	b.marks[vb] = marks
+}
+
+// age returns how long the oldest unpersisted change has waited at least, as of the latest poll.
+func (b *backlog) age() (oldest time.Duration) {
+	for _, marks := range b.marks {
+		oldest = max(oldest, b.polled.Sub(marks[0].at))
+	}
+	return oldest
+}
+
+// backlogs has the backlogs of one node, by bucket.
+type backlogs map[string]*backlog
+
+// dropOutdated forgets the buckets that haven't been polled lately, or have been deleted.
+func (all backlogs) dropOutdated(now time.Time) {
+	maps.DeleteFunc(all, func(_ string, b *backlog) bool { return now.Sub(b.polled) > pollLifetime })
+}
+
+// advanced returns when a poll last found that any copy on the node had persisted something.
+func (all backlogs) advanced() (latest time.Time) {
+	for _, b := range all {
+		if b.advanced.After(latest) {
+			latest = b.advanced
+		}
+	}
+	return latest
+}
+
+// stalled returns for how long the node has had unpersisted changes without persisting anything.
+func (all backlogs) stalled() (longest time.Duration) {
+	advanced := all.advanced()
+	for _, b := range all {
+		longest = max(longest, min(b.age(), b.polled.Sub(advanced)))
+	}
+	return longest
+}
+
+// RecordCopies takes in a node's answer to a poll of a persistent bucket, which was asked at the
+// given time.
+func (m *Monitor) RecordCopies(node, bucket string, answer workercmd.Copies, asked time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, isKnown := m.known[node]; !isKnown {
+		return
+	}
+	if m.backlogs[node] == nil {
+		m.backlogs[node] = backlogs{}
+	}
+	if m.backlogs[node][bucket] == nil {
+		m.backlogs[node][bucket] = &backlog{}
+	}
+	m.backlogs[node][bucket].observe(answer, asked)
+}
+
+// Unpersisted returns how long the oldest change of a bucket has waited for a node's disk. isKnown
+// is false if the bucket is ephemeral, or the node hasn't answered the latest polls.
+func (m *Monitor) Unpersisted(node, bucket string) (age time.Duration, isKnown bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.backlogs[node].dropOutdated(time.Now())
+	b := m.backlogs[node][bucket]
+	if b == nil {
+		return 0, false
+	}
+	return b.age(), true
+}
+
+// IsPersisting reports whether any copy on a node has written changes to disk in the last minute.
+// If so, the node's disk works, even if it is slow.
+func (m *Monitor) IsPersisting(node string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.backlogs[node].advanced()) < stallTimeout
+}
+
+// stalled returns [Node].Stalled.
+func (m *Monitor) stalled(node string, now time.Time) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.backlogs[node].dropOutdated(now)
+	if stalled := m.backlogs[node].stalled(); stalled >= stallTimeout {
+		return stalled
+	}
+	return 0
+}
+
+// WhyUnpersisted returns a warning if the oldest unpersisted change of a bucket is too old, or "".
+func WhyUnpersisted(bucket string, age time.Duration) string {
+	if age < unpersistedWarning {
+		return ""
+	}
+	return fmt.Sprintf("some changes to bucket %q have waited for its disk for %d minutes, and a crash would lose them on this node",
+		bucket, age/time.Minute)
+}

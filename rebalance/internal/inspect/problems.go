@@ -1,0 +1,55 @@
+package inspect
+
+import (
+	"errors"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+)
+
+// This file gives a bucket's problems their kinds and nodes, so that nobody has to read their
+// texts.
+
+// addProblems adds problems to both of a bucket's lists.
+func addProblems(b *cluster.BucketStatus, problems ...cluster.HealthProblem) {
+	for _, p := range problems {
+		b.Problems, b.ProblemDetails = append(b.Problems, p.Text), append(b.ProblemDetails, p)
+	}
+}
+
+// repairProblem describes an error of the janitor's last run.
+func repairProblem(err error) cluster.HealthProblem {
+	kind := cluster.ProblemRepair
+	if nodes.IsHold(err) {
+		kind = cluster.ProblemHold
+	}
+	return cluster.HealthProblem{Kind: kind, Nodes: nodesOf(err), Text: err.Error()}
+}
+
+// nodesOf returns all nodes that an error is about, including those of the errors that it wraps.
+func nodesOf(err error) (names []string) {
+	switch e := err.(type) { //nolint:errorlint // the wrapped errors are visited below
+	case *cluster.NodeError:
+		names = []string{e.Node}
+	case *cluster.NodeDownError:
+		names = []string{e.Node}
+	case *cluster.AgentError:
+		names = []string{e.Node}
+	case *cluster.AgentRestartedError:
+		names = []string{e.Node}
+	case *kv.ConnectError:
+		names = []string{e.Node}
+	}
+	wrapped := []error{errors.Unwrap(err)}
+	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // as above
+		wrapped = several.Unwrap()
+	}
+	for _, cause := range wrapped {
+		if cause != nil {
+			names = lists.Union(names, nodesOf(cause))
+		}
+	}
+	return lists.Exclude(names, "")
+}
