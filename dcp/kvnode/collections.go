@@ -734,6 +734,9 @@ func (v *vbucket) followManifest() {
 	}
 	for _, e := range v.open().changes(m) {
 		v.record(e, v.high+1)
+		if v.bucket.node.opts.Version == Version72 && e.kind != mcbp.EventScopeCreate { // as engines before 8.0 do
+			v.checkpoint.beginAt(v.high)
+		}
 	}
 	v.collections.Store(m.open)
 }

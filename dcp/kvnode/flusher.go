@@ -422,9 +422,10 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	}
 	h := found.afterRestart(clean, newUUID())
 	v := &vbucket{
-		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, loaded: found.SnapStart, lastCAS: h.LastCAS,
+		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, lastCAS: h.LastCAS,
 		snapStart: h.SnapStart, snapEnd: h.SnapEnd, disk: foundOnDisk(found), durability: b.newDurability(),
 		writers: map[uint64]*syncWrite{}, promotedFrom: found.SnapStart, promotedAt: found.High,
+		checkpoint: checkpoint{start: found.SnapStart},
 	}
 	v.durability.highPrepared = h.HighPrepared
 	v.durability.highCompleted = h.HighCompleted
@@ -449,6 +450,11 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.handleRoleChanged()
+	// Engine 8.0 gives each event a checkpoint of its own in the first copies that it loads. This
+	// node does so in every copy.
+	if v.high > h.High+1 {
+		v.checkpoint.beginAt(v.high)
+	}
 	return v
 }
 

@@ -125,13 +125,25 @@ func (b *bucket) parseVBucket(word string) (*vbucket, mcbp.Status) {
 
 func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
 
-// statCheckpoint only reports the seqno at which a copy's first checkpoint starts. An engine drops
-// that checkpoint once it is full and on disk; this node does so after [checkpointItems] changes.
+// checkpoint describes a copy's open checkpoint. The first one starts at the copy's high seqno when
+// it was read from disk or, if it was in the middle of a snapshot, at the end of its last complete
+// one.
+type checkpoint struct {
+	// closed counts the earlier checkpoints.
+	closed, start uint64
+}
+
+func (c *checkpoint) beginAt(seqno uint64) { *c = checkpoint{closed: c.closed + 1, start: seqno} }
+
+// statCheckpoint only reports the seqno at which a copy's open checkpoint starts. An engine drops
+// a checkpoint once it is closed and on disk. This node closes one after [checkpointItems] changes,
+// and at some changes of collections.
 func statCheckpoint(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
-	full := (v.high - min(v.high, v.loaded)) / checkpointItems
+	c := v.checkpoint
+	full := (v.high - min(v.high, c.start)) / checkpointItems
 	v.mu.Unlock()
-	s.addUint(prefix+":id_"+strconv.FormatUint(full+1, 10)+":snap_start", v.loaded+full*checkpointItems)
+	s.addUint(prefix+":id_"+strconv.FormatUint(c.closed+full+1, 10)+":snap_start", c.start+full*checkpointItems)
 }
 
 const checkpointItems = 100

@@ -29,9 +29,8 @@ type vbucket struct {
 	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
 	// new copy does not learn it from its producer.
 	purged uint64
-	// loaded is the copy's high seqno when it was read from disk or, if it was in the middle of a
-	// snapshot, the end of its last complete one. It never changes.
-	loaded uint64
+	// checkpoint is only kept for the statistics.
+	checkpoint checkpoint
 	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being
 	// received, which is complete when high reaches it.
 	snapStart, snapEnd uint64

@@ -90,8 +90,8 @@ func TestNewestBranchStartsAtLoadedSeqnoOfActive(t *testing.T) {
 	assert.Equal(t, []uint64{12, 10, 0}, b.branches(3))
 }
 
-// The first checkpoint says the same, also after a clean stop, and whatever the engine or a client
-// has changed since.
+// The first checkpoint says the same, also after a clean stop, and after a few changes by the
+// engine or a client.
 func TestFirstCheckpointStartsAtLoadedSeqnoOfActive(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 10)
@@ -108,6 +108,44 @@ func TestFirstCheckpointStartsAtLoadedSeqnoOfActive(t *testing.T) {
 		b.chain(3, b.node.name, fmt.Sprint("replica", i))
 		b.persist(3)
 		assert.Equal(t, loaded, b.stat("checkpoint", "vb_3:id_1:snap_start"), "load %d, after changes", i)
+	}
+}
+
+// Warm-up repeats the creations that an active has lost in a crash: engine 7.6 has the manifest on
+// disk, and 8.0 gets it with the bucket. These events displace the first checkpoint. In 7.6 each of
+// them begins a new checkpoint. So it does in 8.0, but only in the first copies that are loaded,
+// because the size limit of a checkpoint is 0 until then. The newest branch still shows what the
+// file had.
+func TestCollectionsCreatedAgainAtWarmupDisplaceTheFirstCheckpoint(t *testing.T) {
+	b := createRestartable(t)
+	b.fill(3, 10)
+	b.node.stallDisk(b)
+	created := manifest(1, "orders:8 carts:a offers:b")
+	require.NoError(t, b.SetManifest(t.Context(), created))
+	b.config += ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(created.Text)
+	b.crash()
+	assert.EqualValues(t, 13, b.copyOf(3).HighSeqno)
+	assert.EqualValues(t, 13, b.copyOf(3).PersistedSeqno)
+	assert.Empty(t, b.stat("checkpoint", "vb_3:id_1:snap_start"))
+	assert.Equal(t, []uint64{10, 0}, b.branches(3))
+	assert.Equal(t, "10", b.stat("failovers", "vb_3:0:seq"))
+}
+
+// A manifest that arrives after the warm-up changes the actives before admission too, and begins no
+// branch. In engine 7.6 it displaces the first checkpoint, so after a clean stop nothing shows any
+// more what the file had.
+func TestAManifestAfterTheWarmupBeginsNoBranch(t *testing.T) {
+	b := createRestartable(t)
+	b.fill(3, 10)
+	b.stopAndLoad()
+	require.NoError(t, b.SetManifest(t.Context(), manifest(1, "orders:8 carts:a offers:b")))
+	b.persist(3)
+	assert.EqualValues(t, 13, b.copyOf(3).HighSeqno)
+	assert.Equal(t, []uint64{0}, b.branches(3))
+	if b.node.is76(t) {
+		eventually(t, "the first checkpoint is gone", func() bool { return b.stat("checkpoint", "vb_3:id_1:snap_start") == "" })
+	} else {
+		assert.Equal(t, "10", b.stat("checkpoint", "vb_3:id_1:snap_start"))
 	}
 }
 
