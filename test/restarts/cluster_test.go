@@ -35,6 +35,8 @@ type cluster struct {
 	engines map[string]*kvnode.Node
 	dirs    map[string]string
 	faults  *fault.Script
+	// version is the version of the engines that start from now on.
+	version kvnode.Version
 }
 
 // failingStore can refuse all writes. The manager still gives a restarted engine its bucket then,
@@ -93,7 +95,7 @@ func (c *cluster) openManager() {
 }
 
 func (c *cluster) start(name string) {
-	c.engines[name] = c.bed.StartEngine(name, name, c.dirs[name], func(o *kvnode.Options) { o.Faults = c.faults })
+	c.engines[name] = c.bed.StartEngine(name, name, c.dirs[name], func(o *kvnode.Options) { o.Faults, o.Version = c.faults, c.version })
 }
 
 func (c *cluster) stop(name string) { require.NoError(c.t, c.engines[name].Close()) }

@@ -19,7 +19,11 @@ type Connections struct {
 
 	// shut counts how often any node was made to refuse clients.
 	shut atomic.Int64
-	mu   sync.Mutex
+	// loaded maps a [bucketOn] to its [loadedSeqnos], until the bucket admits clients or is
+	// deleted.
+	loaded sync.Map
+
+	mu sync.Mutex
 	// open maps each connection to its node.
 	open map[*kv.Session]string
 }
@@ -38,7 +42,7 @@ func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, 
 
 func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	s := sessionKV{
-		session: kv.NewSessionFrom(endpoint, bucket, log), owner: c, bucket: bucket,
+		session: kv.NewSessionFrom(endpoint, bucket, log), owner: c, node: node, bucket: bucket,
 		incarnation: new(atomic.Pointer[knownIncarnation]), admitted: new(atomic.Pointer[admission]),
 	}
 	c.mu.Lock()

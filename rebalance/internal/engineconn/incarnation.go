@@ -4,11 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"strconv"
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
 // An engine loads a bucket from its files at each start, and may have lost changes by then. So
@@ -60,54 +58,4 @@ func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
 		err = ErrRestarted
 	}
 	return pinned, err
-}
-
-// LoadedSeqnos returns the seqno that each active copy had when it was loaded from its file, which
-// is the start of its first checkpoint. The seqno is 0 if later changes have displaced that
-// checkpoint. LoadedSeqnos returns nil if the engine doesn't list its checkpoints. copies is an
-// earlier reading.
-func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
-	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
-		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
-		vb, err := strconv.ParseUint(number, 10, 16)
-		if err != nil || !strings.HasSuffix(name, ":snap_start") || copies[uint16(vb)].State != mcbp.VBucketActive {
-			return
-		}
-		if loaded == nil {
-			loaded = map[uint16]uint64{}
-		}
-		seqno, err := strconv.ParseUint(value, 10, 64)
-		if err != nil || name != "id_1:snap_start" {
-			seqno = 0
-		}
-		loaded[uint16(vb)] = max(loaded[uint16(vb)], seqno)
-	})
-	if err == nil {
-		err = correctInsideSnapshots(ctx, bucket, copies, loaded)
-	}
-	if NotOffered(err) {
-		err = nil
-	}
-	return loaded, err
-}
-
-// correctInsideSnapshots corrects loaded for copies that were promoted in the middle of a snapshot,
-// and have taken no write since. Their first checkpoint begins at the start of that snapshot, which
-// would look like data loss. Their persisted seqno is used instead: an active's first write to disk
-// ends the snapshot, so until then its file is as it was loaded.
-func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
-	suspects := map[string]uint16{}
-	for vb, seqno := range loaded {
-		if seqno < copies[vb].PersistedSeqno {
-			suspects["vb_"+strconv.Itoa(int(vb))+":last_persisted_snap_start"] = vb
-		}
-	}
-	if len(suspects) == 0 {
-		return nil
-	}
-	return bucket.Stats(ctx, "vbucket-seqno", func(key, value string) {
-		if vb, ok := suspects[key]; ok && value == strconv.FormatUint(loaded[vb], 10) {
-			loaded[vb] = copies[vb].PersistedSeqno
-		}
-	})
 }

@@ -77,8 +77,8 @@ type sessionKV struct {
 	// admitted is set once the node was seen to admit clients.
 	admitted *atomic.Pointer[admission]
 	// owner tracks this connection with the others of the process.
-	owner  *Connections
-	bucket string
+	owner        *Connections
+	node, bucket string
 }
 
 // admission records that a node admits clients. It is valid until the connection breaks or clients
@@ -149,6 +149,7 @@ func (s sessionKV) CreateBucket(ctx context.Context, name, config string) error 
 }
 
 func (s sessionKV) DeleteBucket(ctx context.Context, name string) error {
+	s.owner.loaded.Delete(bucketOn{s.node, name})
 	return s.do(ctx, func(c *kv.Client) error { return c.DeleteBucket(ctx, name) })
 }
 
@@ -184,6 +185,7 @@ func (s sessionKV) EnableTraffic(ctx context.Context) error {
 		err := c.EnableTraffic(ctx)
 		if err == nil {
 			s.admitted.Store(&admission{c, shut})
+			s.owner.loaded.Delete(bucketOn{s.node, s.bucket})
 		}
 		if err == nil && s.owner.AfterAdmission != nil {
 			s.owner.AfterAdmission(ctx, s.bucket)
@@ -246,10 +248,6 @@ func (s sessionKV) Compact(ctx context.Context, vb uint16, purge time.Time) erro
 
 func (s sessionKV) Manifest(ctx context.Context) (kv.Manifest, error) {
 	return withClient(ctx, s, func(c *kv.Client) (kv.Manifest, error) { return c.Manifest(ctx) })
-}
-
-func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) error {
-	return s.do(ctx, func(c *kv.Client) error { return c.SetManifest(ctx, m) })
 }
 
 func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) {

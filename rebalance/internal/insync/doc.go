@@ -134,6 +134,10 @@
 //     TestFirstCheckpointStartsAtLoadedSeqnoOfActive. If the copy was promoted inside a
 //     snapshot, it shows less, and the disk shows the rest until the next write:
 //     TestActiveLoadedMidSnapshotBranchesAtLastCompleteSnapshot.
+//   - New collections can displace that checkpoint. If the warm-up creates them, the newest branch
+//     shows what the file had: TestCollectionsCreatedAgainAtWarmupDisplaceTheFirstCheckpoint. If a
+//     later manifest does, the checkpoint has to be read first:
+//     TestAManifestAfterTheWarmupBeginsNoBranch.
 //   - A new active commits what it inherits while it has a majority:
 //     TestAPromotedCopyCommitsTheWritesThatItInherits and
 //     TestAnInheritedWriteIsLostIfTheTopologyLosesItsMajority.

@@ -1,17 +1,19 @@
 package insync
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // A restarted engine changes its actives before it admits clients: it serves deletes and touches,
-// and lets documents expire. These changes may build on an outdated state, and they hide the seqno
-// that a copy had in its file. So the tracker remembers that seqno until a repair has compared the
-// copy with the vbucket's other copies. Until then the copy is called unadmitted, even if it has
-// been set to dead and its node admits clients.
+// lets documents expire, and creates or drops collections. These changes may build on an outdated
+// state, and they hide the seqno that a copy had in its file. So the tracker remembers that seqno
+// until a repair has compared the copy with the vbucket's other copies. Until then the copy is
+// called unadmitted, even if it has been set to dead and its node admits clients.
 
 // Unadmitted returns the seqno that an unadmitted copy had in its file.
 func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
@@ -25,6 +27,23 @@ func (t *Tracker) Compared(key Key) {
 	_, was := t.unadmitted[key]
 	t.dirty = t.dirty || was
 	delete(t.unadmitted, key)
+}
+
+// LoadedUnknown returns, for each restarted node, the actives that have changes although its answer
+// says that their files had none.
+func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string][]uint16 {
+	unknown := map[string][]uint16{}
+	for name, answer := range answers {
+		if t.isSameIncarnation(name, answer) {
+			continue
+		}
+		for _, vb := range slices.Sorted(maps.Keys(answer.Loaded)) {
+			if answer.Loaded[vb] == 0 && answer.Copies[vb].HighSeqno > 0 {
+				unknown[name] = append(unknown[name], vb)
+			}
+		}
+	}
+	return unknown
 }
 
 // noteUnadmitted records the actives of a node whose incarnation is new, and has provably never

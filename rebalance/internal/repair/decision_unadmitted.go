@@ -8,9 +8,9 @@ import (
 )
 
 // A restarted engine modifies its active copies before it is admitted: it serves deletes and
-// touches, and expires documents. If a copy has come back with less data than its replicas, these
-// changes make its history diverge, so that the copy and its replicas each have data that the other
-// side lacks.
+// touches, expires documents, and creates collections. If a copy has come back with less data than
+// its replicas, these changes make its history diverge, so that the copy and its replicas each have
+// data that the other side lacks.
 //
 // This is resolved as if the node were failed over and added back at once. The diverged copy is set
 // to dead, its changes are saved, and the best of the other copies becomes the active. Then the

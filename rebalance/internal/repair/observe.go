@@ -67,7 +67,10 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			in.Successors[uint16(vb)] = node
 		}
 	}
-	if in.Newest, err = r.ageOfFiles(ctx, answers); err != nil {
+	if in.Answers, err = r.correctLoaded(ctx, answers); err != nil {
+		return err
+	}
+	if in.Newest, err = r.ageOfFiles(ctx, in.Answers); err != nil {
 		return err
 	}
 	sources, purged := r.readSources(ctx, r.bucket, in)
@@ -91,6 +94,39 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 		t.Observe(in)
 		r.result.CatchingUp = t.CatchingUp()
 	})
+}
+
+// correctLoaded does for agents before release 1.3 what [engineconn.LoadedSeqnos] does in later
+// ones. Those agents report 0 as loaded if a copy's first checkpoint has been displaced, so the
+// copy would seem to share no history with its replicas. The tracker keeps the seqnos from the
+// first answer of an incarnation, so correctLoaded fails if a node stops answering meanwhile.
+func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Copies) (map[string]workercmd.Copies, error) {
+	var unknown map[string][]uint16
+	if err := r.peek(ctx, r.doc, func(t *insync.Tracker) { unknown = t.LoadedUnknown(answers) }); err != nil || len(unknown) == 0 {
+		return answers, err
+	}
+	corrected, failed := engineconn.Each(slices.Sorted(maps.Keys(unknown)), func(node string) (workercmd.Copies, error) {
+		answer := answers[node]
+		answer.Loaded = maps.Clone(answer.Loaded)
+		histories, err := r.readHistories(ctx, node, unknown[node])
+		for i, vb := range unknown[node] {
+			history := histories[i]
+			if len(history.Entries) == 0 {
+				continue
+			}
+			if history.Load != answer.Load || history.Entries[0].UUID != answer.Copies[vb].UUID {
+				return answer, engineconn.ErrRestarted
+			}
+			answer.Loaded[vb] = history.Entries[0].Seqno
+		}
+		return answer, err
+	})
+	if len(failed) > 0 {
+		return nil, engineconn.NodesError("query", failed)
+	}
+	answers = maps.Clone(answers)
+	maps.Copy(answers, corrected)
+	return answers, nil
 }
 
 // ageOfFiles finds out how old the data files of restarted nodes are, for [insync.Poll].Newest.

@@ -1,0 +1,158 @@
+package engineconn
+
+import (
+	"context"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// A restarted engine changes its actives before it admits clients, so their high seqnos don't show
+// what they had in their files. The start of a copy's first checkpoint does, until later changes
+// displace that checkpoint. A few new collections are enough for that, and they arrive in two ways:
+//
+//   - The warm-up creates the collections that a copy lacks. It first begins a new branch at the
+//     end of the file, as it does after any crash, so the failover log has the seqno.
+//   - We send a manifest after the warm-up. That begins no branch, so the seqnos are read and
+//     remembered before the manifest is sent.
+//
+// If anything else displaces the checkpoint after a clean stop, the newest branch began earlier
+// than the end of the file. A seqno that is too low is safe: the copy then seems to share less
+// history with its replicas than it does, and is never taken for a copy that has all their changes.
+
+// LoadedSeqnos returns the seqno that each active copy had when it was loaded from its file, or a
+// lower one if that can't be found out any more. It returns nil if the engine doesn't list its
+// checkpoints. bucket must come from [KV].Pin, and copies is an earlier reading.
+func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
+	loaded, err = firstCheckpoints(ctx, bucket, copies)
+	if err == nil {
+		err = correctDisplaced(ctx, bucket, copies, loaded)
+	}
+	if err == nil {
+		err = correctInsideSnapshots(ctx, bucket, copies, loaded)
+	}
+	if NotOffered(err) {
+		err = nil
+	}
+	return loaded, err
+}
+
+// firstCheckpoints returns the start of each active's first checkpoint, or 0 if it is displaced.
+func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (starts map[uint16]uint64, err error) {
+	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
+		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
+		vb, err := strconv.ParseUint(number, 10, 16)
+		if err != nil || !strings.HasSuffix(name, ":snap_start") || copies[uint16(vb)].State != mcbp.VBucketActive {
+			return
+		}
+		if starts == nil {
+			starts = map[uint16]uint64{}
+		}
+		seqno, err := strconv.ParseUint(value, 10, 64)
+		if err != nil || name != "id_1:snap_start" {
+			seqno = 0
+		}
+		starts[uint16(vb)] = max(starts[uint16(vb)], seqno)
+	})
+	return starts, err
+}
+
+// correctDisplaced corrects loaded for copies whose first checkpoint may have been displaced.
+func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
+	var remembered map[uint16]uint64
+	if s, ok := bucket.(sessionKV); ok {
+		remembered = s.rememberedSeqnos()
+	}
+	suspects := map[string]uint16{}
+	for vb, seqno := range loaded {
+		switch earlier, known := remembered[vb]; {
+		case seqno > 0 || copies[vb].HighSeqno == 0:
+		case known:
+			loaded[vb] = earlier
+		default:
+			suspects["vb_"+strconv.Itoa(int(vb))+":0:seq"] = vb // the newest entry of the failover log
+		}
+	}
+	if len(suspects) == 0 {
+		return nil
+	}
+	return bucket.Stats(ctx, "failovers", func(key, value string) {
+		vb, ok := suspects[key]
+		if seqno, err := strconv.ParseUint(value, 10, 64); ok && err == nil {
+			loaded[vb] = seqno
+		}
+	})
+}
+
+// correctInsideSnapshots corrects loaded for copies that were promoted in the middle of a snapshot,
+// and have taken no write since. Their first checkpoint begins at the start of that snapshot, which
+// would look like data loss. Their persisted seqno is used instead: an active's first write to disk
+// ends the snapshot, so until then its file is as it was loaded.
+func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
+	suspects := map[string]uint16{}
+	for vb, seqno := range loaded {
+		if seqno < copies[vb].PersistedSeqno {
+			suspects["vb_"+strconv.Itoa(int(vb))+":last_persisted_snap_start"] = vb
+		}
+	}
+	if len(suspects) == 0 {
+		return nil
+	}
+	return bucket.Stats(ctx, "vbucket-seqno", func(key, value string) {
+		if vb, ok := suspects[key]; ok && value == strconv.FormatUint(loaded[vb], 10) {
+			loaded[vb] = copies[vb].PersistedSeqno
+		}
+	})
+}
+
+// bucketOn identifies a bucket on a node.
+type bucketOn struct{ node, bucket string }
+
+// loadedSeqnos is a result of [LoadedSeqnos]. It is only valid for the incarnation with that ID.
+type loadedSeqnos struct {
+	incarnation string
+	seqnos      map[uint16]uint64
+}
+
+// SetManifest first remembers the result of [LoadedSeqnos], if the bucket doesn't admit clients
+// yet.
+func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) (err error) {
+	if s.pinned, err = s.Client(ctx); err != nil {
+		return err
+	}
+	if err := s.rememberSeqnos(ctx); err != nil {
+		return err
+	}
+	return s.pinned.SetManifest(ctx, m)
+}
+
+func (s sessionKV) rememberSeqnos(ctx context.Context) error {
+	_, incarnation, err := s.Pin(ctx)
+	if err != nil || incarnation == "" {
+		return err
+	}
+	if admits, err := s.Admits(ctx); err != nil || admits {
+		return err
+	}
+	copies, err := s.VBucketStates(ctx)
+	if err != nil {
+		return err
+	}
+	seqnos, err := LoadedSeqnos(ctx, s, copies)
+	if err == nil {
+		s.owner.loaded.Store(bucketOn{s.node, s.bucket}, loadedSeqnos{incarnation, seqnos})
+	}
+	return err
+}
+
+// rememberedSeqnos returns what was remembered of the incarnation that s is pinned to, or nil.
+func (s sessionKV) rememberedSeqnos() map[uint16]uint64 {
+	found, _ := s.owner.loaded.Load(bucketOn{s.node, s.bucket})
+	loaded, _ := found.(loadedSeqnos)
+	if known := s.incarnation.Load(); known == nil || *known != (knownIncarnation{s.pinned, loaded.incarnation}) {
+		return nil
+	}
+	return loaded.seqnos
+}
