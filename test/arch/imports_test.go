@@ -29,7 +29,10 @@ var layers = [][]string{
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~collections", "~verify", "~remote/wire"},
 	{"~mgmt"},
-	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health", "~insync", "~move"},
+	{
+		"rebalance/client", "~backup", "~clientcheck", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health",
+		"~insync", "~move",
+	},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},

@@ -2,6 +2,7 @@ package failovers
 
 import (
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -179,6 +180,35 @@ func TestANodeThatPersistsNothingIsFailedOverAfterTheDiskPeriod(t *testing.T) {
 	})
 }
 
+// The disk of n2 needs 100 s for a bucket. It counts as slow, and not as hung, if it meanwhile
+// persists the writes to another bucket.
+func TestAComparisonWaitsForASlowDisk(t *testing.T) {
+	long.Only(t)
+	for name, writesPerSecond := range map[string]int{"slow": 6, "hung": 0} {
+		t.Run(name, func(t *testing.T) {
+			inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+				require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "carts", VBuckets: 3, Replicas: 1}))
+				actortest.Elapse(2 * time.Minute)
+				slow, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n2", Bucket: "orders"}, Do: fault.SlowDisk{}})
+				require.NoError(c, err)
+				require.NoError(c, c.Write(c.Context(), "orders", 50))
+				var writer sync.WaitGroup
+				defer writer.Wait()
+				writer.Go(func() {
+					defer slow.Remove()
+					for range 100 {
+						assert.NoError(c, c.Write(c.Context(), "carts", writesPerSecond))
+						actortest.Elapse(time.Second)
+					}
+				})
+				report, err := c.manager.VerifyReplicas(c.Context(), "orders", rebalance.VerifyRequest{Documents: true})
+				require.NoError(c, err)
+				assert.Equal(c, writesPerSecond > 0, report.Equal, "%+v", report)
+			})
+		})
+	}
+}
+
 func TestDisabledTrafficIsAProblemUntilTheJanitorIsAskedToRun(t *testing.T) {
 	inWatchedCluster(t, 0, func(c watchedCluster) {
 		engine := c.connect("n2")
@@ -204,7 +234,8 @@ func TestDisabledTrafficIsAProblemUntilTheJanitorIsAskedToRun(t *testing.T) {
 
 func (c watchedCluster) connect(node string) *kv.Client {
 	config := c.Config()
-	engine, err := kv.Connect(c.Context(), kv.Endpoint{Addr: c.Engine(node).Addr(), Credentials: config.Credentials, Dial: config.Dial}, "orders")
+	at := kv.Endpoint{Addr: c.Engine(node).Addr(), Credentials: config.Credentials, Dial: config.Dial}
+	engine, err := kv.Connect(c.Context(), at, "orders")
 	require.NoError(c, err)
 	return engine
 }

@@ -4,8 +4,8 @@ package advice
 
 // NoClientConnections is for engines whose client ports refuse or close new connections.
 func NoClientConnections(nodes []string) Advice {
-	return Advice{Text: "On " + And(nodes) + ", check that the engine listens on the node's address, that no firewall blocks it, and that it " +
-		"has connections left. Clients get max_connections minus system_connections, which are set in daemon.settings_file"}
+	return Advice{Text: "On " + And(nodes) + ", check that the engine listens on the node's address, that no firewall blocks it, " +
+		"and that it has connections left. Clients get max_connections minus system_connections, which are set in daemon.settings_file"}
 }
 
 // BadCertificates is for engines or a management port whose certificates clients can't accept.

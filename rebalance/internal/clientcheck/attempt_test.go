@@ -116,7 +116,7 @@ func TestCertificatesAreJudgedAsByAClient(t *testing.T) {
 		own, server        tls.Config
 		omitsIssuer        bool
 	}
-	const inconclusive = "inconclusive"
+	const inconclusive, refused = "inconclusive", cluster.ProblemCertificate
 	for name, test := range map[string]struct {
 		change        func(*setup)
 		want          cluster.ProblemKind
@@ -125,15 +125,15 @@ func TestCertificatesAreJudgedAsByAClient(t *testing.T) {
 		"all is well":              {func(*setup) {}, "", "n0", ""},
 		"the issuer expires first": {func(s *setup) { s.issuer = day }, "", "issuer", ""},
 		"the root expires first":   {func(s *setup) { s.root = day }, "", "root", ""},
-		"an expired leaf":          {func(s *setup) { s.leaf = -day }, cluster.ProblemCertificate, "n0", `"n0" expired`},
-		"an expired issuer":        {func(s *setup) { s.issuer = -day }, cluster.ProblemCertificate, "issuer", `"issuer" expired`},
-		"an expired root":          {func(s *setup) { s.root = -day }, cluster.ProblemCertificate, "root", `"root" expired`},
-		"another name":             {func(s *setup) { s.host = "kv" }, cluster.ProblemCertificate, "kv", "valid for kv, not n0"},
+		"an expired leaf":          {func(s *setup) { s.leaf = -day }, refused, "n0", `"n0" expired`},
+		"an expired issuer":        {func(s *setup) { s.issuer = -day }, refused, "issuer", `"issuer" expired`},
+		"an expired root":          {func(s *setup) { s.root = -day }, refused, "root", `"root" expired`},
+		"another name":             {func(s *setup) { s.host = "kv" }, refused, "kv", "valid for kv, not n0"},
 		"the configured name":      {func(s *setup) { s.host, s.own.ServerName = "kv", "kv" }, "", "kv", ""},
-		"an incomplete chain":      {func(s *setup) { s.omitsIssuer = true }, cluster.ProblemCertificate, "n0", "unknown authority"},
+		"an incomplete chain":      {func(s *setup) { s.omitsIssuer = true }, refused, "n0", "unknown authority"},
 		"no CA of its own":         {func(s *setup) { s.own.RootCAs = nil }, inconclusive, "n0", `the CA "issuer"`},
-		"no CA, but expired":       {func(s *setup) { s.own.RootCAs, s.issuer = nil, -day }, cluster.ProblemCertificate, "issuer", "expired"},
-		"no client certificate":    {func(s *setup) { s.server.ClientAuth = tls.RequireAnyClientCert }, inconclusive, "n0", "client certificate"},
+		"no CA, but expired":       {func(s *setup) { s.own.RootCAs, s.issuer = nil, -day }, refused, "issuer", "expired"},
+		"no client certificate":    {func(s *setup) { s.server.ClientAuth = tls.RequireAnyClientCert }, inconclusive, "n0", "manager's"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

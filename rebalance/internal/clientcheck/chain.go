@@ -26,7 +26,8 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	}
 	chains, unverified := leaf.Verify(options)
 	if unverified != nil { // if the chain was valid once, we learn which of its certificates has expired
-		options.CurrentTime = slices.MaxFunc(presented, func(a, b *x509.Certificate) int { return a.NotBefore.Compare(b.NotBefore) }).NotBefore
+		newest := slices.MaxFunc(presented, func(a, b *x509.Certificate) int { return a.NotBefore.Compare(b.NotBefore) })
+		options.CurrentTime = newest.NotBefore
 		if chains, _ = leaf.Verify(options); len(chains) == 0 {
 			chains = [][]*x509.Certificate{presented}
 		}
@@ -49,7 +50,7 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	case wrongName != nil:
 		r.failure, r.reason = cluster.ProblemCertificate, printable.Line(wrongName.Error())
 	case mayLackCA && isUnknownCA(unverified):
-		r.isInconclusive, r.reason = true, fmt.Sprintf("it doesn't have the CA %q, which has issued the port's certificate", name(leaf.Issuer))
+		r.isInconclusive, r.reason = true, fmt.Sprintf("it can't verify a certificate from the CA %q", name(leaf.Issuer))
 	case unverified != nil:
 		r.failure, r.reason = cluster.ProblemCertificate, printable.Line(unverified.Error())
 	}

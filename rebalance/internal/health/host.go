@@ -2,11 +2,13 @@ package health
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
@@ -50,6 +52,9 @@ type reading struct {
 func (r reading) clockOffset() time.Duration {
 	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
 }
+
+// hasFewFiles reports whether the report's problem is about the engine's limit on open files.
+func (r reading) hasFewFiles() bool { return strings.Contains(r.Problem, openfiles.Advice) }
 
 // DiskSpace returns the file system of the node's buckets that has the least room, or that of the
 // engine's folder if the node has no buckets. Its Size is 0 if only the free space is known.

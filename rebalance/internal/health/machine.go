@@ -376,7 +376,7 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	}
 	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
-	n.Machine.FewFiles = r.HasFewFiles()
+	n.Machine.FewFiles = r.hasFewFiles()
 	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers
 	if r.Stop.ID != "" {
 		n.Machine.Stop = r.Stop

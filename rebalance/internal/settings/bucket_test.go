@@ -84,6 +84,7 @@ func TestUnsupportedEngineSettingIsReportedOnlyIfUsed(t *testing.T) {
 	b, reports := WithDefaults(cluster.BucketConfig{}), Reports{"n0": {}}
 	assert.Empty(t, Differences(b, []string{"n0"}, reports, nil))
 	b.MinDurability = "majority"
-	assert.Equal(t, []cluster.HealthProblem{Problemf([]string{"n0"}, "min_durability majority is not supported on n0. Upgrade those nodes")},
+	assert.Equal(t,
+		[]cluster.HealthProblem{Problemf([]string{"n0"}, "min_durability majority is not supported on n0. Upgrade those nodes")},
 		Differences(b, []string{"n0"}, reports, nil))
 }

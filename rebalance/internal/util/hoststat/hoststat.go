@@ -11,8 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
 // Files in an engine's folder from which its agent learns the engine's state.
@@ -197,6 +195,3 @@ func (m *Meter) readText(name string) string {
 	text, _ := io.ReadAll(io.LimitReader(file, maxText))
 	return strings.ToValidUTF8(string(text), "")
 }
-
-// HasFewFiles reports whether Problem is about the engine's limit on open files.
-func (r Report) HasFewFiles() bool { return strings.Contains(r.Problem, openfiles.Advice) }
