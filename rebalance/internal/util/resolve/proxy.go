@@ -14,7 +14,8 @@ import (
 	"net/url"
 	"os"
 	"sync/atomic"
-	"time"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // Route connects gRPC to one etcd endpoint. It is safe for concurrent use.
@@ -87,7 +88,7 @@ func (d *Dialer) tunnel(ctx context.Context, addr string, proxy *url.URL) (net.C
 	if err != nil {
 		return nil, err
 	}
-	keep := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) }) // the connection is closed below
+	keep := context.AfterFunc(ctx, func() { _ = task.Guard(nil, conn.Close) }) // that ends the wait for the answer
 	err = requestTunnel(conn, addr, proxy.User)
 	if !keep() {
 		err = context.Cause(ctx)

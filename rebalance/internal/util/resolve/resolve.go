@@ -169,7 +169,7 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 func race(ctx context.Context, preferred, fallback func(context.Context) (net.Conn, error)) (_ net.Conn, preferredErr, fallbackErr error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	second := sync.OnceValues(func() (conn net.Conn, err error) {
+	others := sync.OnceValues(func() (conn net.Conn, err error) {
 		err = task.Guard(nil, func() error {
 			conn, err = fallback(ctx)
 			return err
@@ -179,14 +179,14 @@ func race(ctx context.Context, preferred, fallback func(context.Context) (net.Co
 		}
 		return conn, err
 	})
-	early := time.AfterFunc(headStart, func() { _, _ = second() }) // the result is collected below
+	early := time.AfterFunc(headStart, func() { _, _ = others() }) // the result is collected below
 	first, err := preferred(ctx)
 	if early.Stop() && err == nil {
 		return first, nil, nil
 	} else if err == nil {
 		cancel()
 	}
-	other, failed := second()
+	other, failed := others()
 	switch {
 	case err == nil && failed == nil:
 		_ = other.Close() // nothing was sent
