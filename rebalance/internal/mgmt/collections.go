@@ -49,9 +49,11 @@ const (
 // collectionRoutes adds the routes that SDKs and restores use to manage collections.
 func (s *Server) collectionRoutes(mux *http.ServeMux) {
 	const scopes = "/pools/default/buckets/{bucket}/scopes"
-	mux.HandleFunc("GET "+scopes, s.withAdmission(s.collections))
-	mux.HandleFunc("PATCH "+scopes, s.changing(Restore, restoreEdit))
-	mux.HandleFunc("POST "+scopes, s.changing(Application, formEdit(createScope)))
+	for _, path := range []string{scopes, scopes + "/{$}"} { // Couchbase's reference adds a slash
+		mux.HandleFunc("GET "+path, s.withAdmission(s.collections))
+		mux.HandleFunc("PATCH "+path, s.changing(Restore, restoreEdit))
+		mux.HandleFunc("POST "+path, s.changing(Application, formEdit(createScope)))
+	}
 	mux.HandleFunc("DELETE "+scopes+"/{scope}", s.changing(Application, formEdit(drop)))
 	mux.HandleFunc("PATCH "+scopes+"/{scope}/collections/{collection}", s.changing(Application, formEdit(editCollection)))
 	mux.HandleFunc("DELETE "+scopes+"/{scope}/collections/{collection}", s.changing(Application, formEdit(drop)))

@@ -117,6 +117,15 @@ func serve(
 	}
 }
 
+func TestScopesAreListedWithOrWithoutASlash(t *testing.T) {
+	request := serve(t, &keeper{manifest: `{"uid":"0","scopes":[{"name":"_default","uid":"0","collections":[]}]}`})
+	for _, path := range []string{"scopes", "scopes/"} {
+		status, text := request(t.Context(), "reader", "secret", "GET", "/pools/default/buckets/orders/"+path, "")
+		assert.Equal(t, http.StatusOK, status, path)
+		assert.Contains(t, text, `"_default"`, path)
+	}
+}
+
 // SDKs recognise answers by their status, and errors by their text.
 func TestCollectionsAreManaged(t *testing.T) {
 	long.Only(t)
@@ -140,6 +149,7 @@ func TestCollectionsAreManaged(t *testing.T) {
 			400, `{"errors":{"_":"Collection with name \"half%off\" in scope \"shop\" already exists"}}`,
 		},
 		{"POST", "/mall/collections", "name=x", 404, `{"errors":{"_":"Scope with name \"mall\" is not found"}}`},
+		{"POST", "/", "name=shop", 400, `{"errors":{"_":"Scope with name \"shop\" already exists"}}`},
 		{"POST", "", "name=_x", 400, `{"errors":{"name":"First character must not be _ or %"}}`},
 		{"POST", "", "name=a/b", 400, `{"errors":{"name":"Can only contain characters A-Z, a-z, 0-9 and the following symbols _ - %"}}`},
 		{"POST", "", "", 400, `{"errors":{"name":"Length must be in range from 1 to 251"}}`},

@@ -12,9 +12,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/netip"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -46,6 +43,7 @@ type Server struct {
 	manifests Collections // nil if clients can't change collections here
 	log       *slog.Logger
 	hosts     []string
+	encrypt   *tls.Config // nil without TLS
 	logins    logins
 	http      http.Server
 	life      context.Context // the parent of all requests and feeds
@@ -62,14 +60,11 @@ type Server struct {
 	feeds  map[string]*feed
 }
 
-// AnyHost can be passed instead of this machine's name, to accept requests addressed to any name.
-const AnyHost = "*"
-
 // Start serves clients on a listener until Close, with TLS unless encrypt is nil. hosts are this
-// machine's names for clients.
+// machine's names for clients, besides those in its certificate.
 func Start(listener net.Listener, encrypt *tls.Config, hosts []string, source Source, log *slog.Logger) *Server {
 	s := &Server{
-		source: source, log: log, hosts: hosts, feeds: map[string]*feed{},
+		source: source, log: log, hosts: hosts, encrypt: encrypt, feeds: map[string]*feed{},
 		requests: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxStreams),
 		changes: make(chan struct{}, maxChanges), permissions: make(chan struct{}, maxChecks),
 	}
@@ -161,18 +156,6 @@ func (s *Server) handler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
-}
-
-// isLocalHost reports whether a request is addressed to this machine. It prevents DNS rebinding: a
-// web page can point its own domain name at this machine, but the browser then sends that name as
-// the host.
-func (s *Server) isLocalHost(host string) bool {
-	if name, _, err := net.SplitHostPort(host); err == nil {
-		host = name
-	}
-	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
-	return err == nil || host == "localhost" ||
-		slices.ContainsFunc(s.hosts, func(own string) bool { return own == AnyHost || strings.EqualFold(host, own) })
 }
 
 func setJSON(w http.ResponseWriter) {
