@@ -98,6 +98,8 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	c.runbook("A lost manager", "", func() {
 		c.hosts[0].run("systemctl stop shearpin shearpin-etcd")
 		c.awaitStatus("standbys are missing")
+		c.awaitStatus("none is running at https://10.0.0.1:8092")
+		c.awaitStatus("Start the manager and etcd on 10.0.0.1")
 	})
 	const deleted = "Documents deleted by mistake"
 	c.then(deleted, func() {

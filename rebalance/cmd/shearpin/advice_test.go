@@ -737,6 +737,9 @@ var stories = map[string]func(t *testing.T){
 	"a manager's machine is lost": func(t *testing.T) { // test/hosts runs the scripts
 		c := &faultyCluster{t: t, dir: t.TempDir()}
 		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com")
+		for _, unit := range strings.Fields(advice.ManagerDown("db1.example.com").Command)[2:] {
+			assert.FileExists(t, "packaging/systemd/"+unit+".service")
+		}
 		c.awaitOutput(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com --script", 1), "Give n3 a vote")
 		c.awaitOutput("shearpin init --retire n3 > retire.sh", "only 2 of 3 managers are left")
 		c.require(`grep -o 'echo [A-Z2-7]* > [^;]*finished' retire.sh | sh`) // as if it had run

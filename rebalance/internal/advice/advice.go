@@ -503,6 +503,16 @@ func OutdatedFolder(folder string) Advice {
 	return Advice{"The managers have changed since this folder was written. Update it", command("machines update --folder", folder)}
 }
 
+// ManagerDown is for a machine whose manager or member of etcd isn't running. host is its address,
+// empty if that isn't known. Its command leaves a service that is running alone.
+func ManagerDown(host string) Advice {
+	return Advice{
+		"Start the manager and etcd on " + cmp.Or(host, "the missing manager's machine") +
+			". If they exit again, their journal says why. For a cluster that init made, enter this there",
+		"systemctl start shearpin-etcd shearpin",
+	}
+}
+
 // MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if
 // that isn't known.
 func MachineLost(node string) Advice {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -44,6 +45,9 @@ func (m Managers) Problems() (problems []ManagerProblem) {
 		problem := ManagerProblem{Reason: fmt.Sprintf("standbys are missing: %d of %d managers are running", len(running), m.Wanted)}
 		if missing == 1 && len(absent) == 1 {
 			problem.Host = hostOf(absent[0])
+		}
+		if missing == len(absent) {
+			problem.Reason += "; none is running at " + strings.Join(absent, " and ")
 		}
 		problems = append(problems, problem)
 	}

@@ -55,3 +55,17 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 func (r roster) isTaken(url string) bool {
 	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
 }
+
+// missingURLs returns the listed managers that aren't running, or nil if it is unclear which they
+// are.
+func missingURLs(listed []string, now *client.Managers) (missing []string) {
+	for _, url := range listed {
+		if url != now.Leader.URL && !slices.ContainsFunc(now.Standbys, func(s client.Manager) bool { return s.URL == url }) {
+			missing = append(missing, url)
+		}
+	}
+	if len(missing) != now.Missing {
+		return nil
+	}
+	return missing
+}

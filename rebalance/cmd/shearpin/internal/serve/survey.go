@@ -86,6 +86,7 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 		}
 	}
 	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
+	now.MissingURLs = missingURLs(file.Managers, now)
 	now.EtcdPeers, _ = etcdStore.Peers(ctx) // if this fails, the members say why
 	for _, member := range etcdStore.Members(ctx) {
 		etcdMember := client.EtcdMember{Endpoint: member.Endpoint, Version: member.Version, Full: member.Full, Outdated: member.Outdated()}

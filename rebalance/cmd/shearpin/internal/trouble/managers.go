@@ -88,8 +88,12 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 		}
 	}
 	if m.Missing > 0 {
-		found = append(found, findingf(Warning, "standbys are missing: %d of %d managers are running",
-			1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
+		which := ""
+		if len(m.MissingURLs) > 0 {
+			which = "; none is running at " + advice.And(m.MissingURLs)
+		}
+		found = append(found, findingf(Warning, "standbys are missing: %d of %d managers are running%s",
+			1+len(m.Standbys), 1+len(m.Standbys)+m.Missing, which))
 	}
 	for _, one := range append([]client.Manager{m.Leader}, m.Standbys...) {
 		if one.Unfit != "" {
@@ -100,31 +104,47 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 }
 
 // ManagerAdvice returns advice on how to get back to three managers. It refers to a machine by the
-// name of the node that shares a host with the machine's etcd member.
+// name of the node that shares a host with the machine's manager or etcd member.
 func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
 	if m == nil {
 		return nil
 	}
+	down := slices.Clone(m.MissingURLs)
 	for _, e := range m.Etcd {
 		if e.Problem != "" && !e.Full {
-			all = append(all, advice.MachineLost(nodeAt(e.Endpoint, members)))
+			down = append(down, e.Endpoint)
 		}
 	}
-	switch {
-	case len(all) > 0:
-	case m.Missing > 0:
-		all = append(all, advice.MachineLost(""))
-	case EtcdSize(m) == 2:
+	if len(down) == 0 && m.Missing > 0 {
+		down = []string{""}
+	}
+	var hosts []string
+	for _, at := range down {
+		if host := hostOf(at); !slices.Contains(hosts, host) {
+			hosts = append(hosts, host)
+			node := nodeOn(host, members)
+			all = append(all, advice.ManagerDown(host), advice.MachineLost(node))
+		}
+	}
+	if len(all) == 0 && EtcdSize(m) == 2 {
 		all = append(all, advice.TooFewManagers())
 	}
-	return slices.Compact(all)
+	return all
 }
 
-// nodeAt returns the name of the node on the host of a URL, or "".
-func nodeAt(endpoint string, members []cluster.Member) string {
-	at, err := url.Parse(endpoint)
+// hostOf returns the host of a URL, or "".
+func hostOf(address string) string {
+	at, err := url.Parse(address)
+	if err != nil {
+		return ""
+	}
+	return at.Hostname()
+}
+
+// nodeOn returns the name of the node on a host, or "".
+func nodeOn(host string, members []cluster.Member) string {
 	for _, m := range members {
-		if host, _, _ := net.SplitHostPort(m.Addr); err == nil && host != "" && host == at.Hostname() {
+		if own, _, _ := net.SplitHostPort(m.Addr); host != "" && own == host {
 			return m.Name
 		}
 	}
