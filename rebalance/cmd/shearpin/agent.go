@@ -56,6 +56,7 @@ func (c *agentCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
+	file.AllowMissingEngine()
 	return runService(file, file.Log, s, c.replicate)
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io/fs"
 	"fmt"
 	"path/filepath"
 
@@ -78,10 +79,21 @@ func (a *Agent) checkDaemonFiles(ck *checker) {
 	if _, err := ck.c.login(); err != nil || d.Command == "" { // the error has already been reported
 		return
 	}
-	if c, err := a.DaemonConfig(); ck.noError("daemon", err) && !c.MayBeInOtherContainer() {
-		ck.noError("daemon.command", c.Check(context.Background()))
+	c, err := a.DaemonConfig()
+	if !ck.noError("daemon", err) || c.MayBeInOtherContainer() {
+		return
+	}
+	if err := c.Check(context.Background()); a.allowsMissingEngine && errors.Is(err, fs.ErrNotExist) {
+		ck.warnf("daemon.command", "%v. That is fine if the engine runs in another container", err)
+	} else {
+		ck.noError("daemon.command", err)
 	}
 }
+
+// AllowMissingEngine makes [Agent.CheckFiles] only warn if the engine isn't installed. An agent
+// doesn't run the engine's program, and before the engine's first start, it can't always tell that
+// the engine has a container of its own.
+func (a *Agent) AllowMissingEngine() { a.allowsMissingEngine = true }
 
 // DaemonConfig turns the section into a daemon.Config. It reads the passwords and the settings.
 func (a *Agent) DaemonConfig() (*daemon.Config, error) {

@@ -41,6 +41,7 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 		case next := <-signals:
 			passedOn[next] = true
 			_ = child.Process.Signal(next) // it may have exited just now
+			_ = c.noteStopping()           // without the note, the node may only be failed over sooner
 		case err := <-exited:
 			failure, failed := errors.AsType[*exec.ExitError](err)
 			if !failed {
@@ -58,5 +59,11 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 	}
 }
 
+// noteStopping tells the agent that the engine was told to shut down, as the engine's unit does.
+// The manager then waits longer before a failover.
+func (c *Config) noteStopping() error { return writeNote(c.path(hoststat.StoppingFile), "") }
+
 // NoteCleanExit tells the agent that the engine didn't crash, as the engine's unit does.
-func (c *Config) NoteCleanExit() error { return writeNote(c.path(hoststat.StoppedFile), "") }
+func (c *Config) NoteCleanExit() error {
+	return errors.Join(c.noteStopping(), writeNote(c.path(hoststat.StoppedFile), ""))
+}
