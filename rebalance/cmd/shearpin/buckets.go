@@ -127,6 +127,7 @@ func (c *bucketsCreateCommand) compare(existing rebalance.BucketStatus) error {
 		switch {
 		case setting.Name == settings.Quota && (c.QuotaMiB != 0 || slices.Contains(c.typed, flag)):
 			found.compare(setting.Name, config.Bytes(existing.QuotaBytes).String(), config.Bytes(c.Quota).String())
+		case flag == "--directory" && settings.GivenDirectory(has) == given:
 		case slices.Contains(c.typed, flag) && given != "" && (given != settings.Couchstore || has != ""):
 			found.compare(setting.Name, has, given)
 		}
@@ -280,7 +281,10 @@ func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string,
 			change, err = erase(api, ctx, bucket, client.Erase{Confirm: confirmed})
 			return err
 		})
-		if gone = d.isGone(err); gone {
+		if gone = d.isAbsent(err, func() (bool, error) {
+			all, err := api.Buckets(ctx)
+			return slices.ContainsFunc(all, func(b rebalance.BucketStatus) bool { return b.Name == bucket }), err
+		}); gone {
 			return change, nil
 		}
 		return change, err

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -31,6 +32,19 @@ func (d deletion) isGone(err error) bool {
 	p, ok := errors.AsType[*client.Problem](err)
 	return d.IfExists && ok && p.Field != "path" && (p.Code == client.CodeNotFound || p.Code == client.CodeUnknownNode)
 }
+
+// isAbsent is like [deletion.isGone], but also handles a manager that was too busy to look for the
+// object. It then calls exists, and the refusal stands if that fails.
+func (d deletion) isAbsent(refusal error, exists func() (bool, error)) bool {
+	if !d.IfExists || !slices.ContainsFunc(busyCodes, func(code string) bool { return hasCode(refusal, code) }) {
+		return d.isGone(refusal)
+	}
+	found, err := exists()
+	return err == nil && !found
+}
+
+// busyCodes are the refusals of a manager that is running another operation.
+var busyCodes = []string{client.CodeRunning, client.CodeFailover, client.CodeMembers}
 
 // differences are the settings in which an existing object differs from the command line.
 type differences []string

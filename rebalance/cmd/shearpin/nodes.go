@@ -26,6 +26,26 @@ type nodesCommand struct {
 	Retire nodesRetireCommand `cmd:"" help:"Remove nodes: rebalance them out if they are up, or fail them over if they have been down for 10 s. It is safe to repeat."`
 }
 
+// changedMember is a node after a command, and whether the command has changed it.
+type changedMember struct {
+	rebalance.Member
+
+	Changed bool `json:"changed"`
+}
+
+// changedSince compares a node with the members from before a command.
+func changedSince(before []rebalance.Member, now rebalance.Member) changedMember {
+	return changedMember{now, !slices.Contains(before, now)}
+}
+
+func findMember(members []rebalance.Member, name string) (rebalance.Member, bool) {
+	i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == name })
+	if i < 0 {
+		return rebalance.Member{}, false
+	}
+	return members[i], true
+}
+
 type nodesListCommand struct{ managerFlags }
 
 func (c *nodesListCommand) run(s streams) int {
@@ -66,7 +86,7 @@ func (c *nodesAddCommand) run(s streams) int {
 		for _, suspect := range config.SuspectSettings(c.node, nil) {
 			warnOn(s)(suspect.Why)
 		}
-		printResult(s, c.JSON, member, func(screen *console.Console, member rebalance.Member) {
+		printResult(s, c.JSON, changedMember{member, !existed}, func(screen *console.Console, member changedMember) {
 			if member.Membership == rebalance.FailedOver {
 				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back",
 					c.node.Name, advice.FailedOver(c.node.Name).Command))
@@ -92,15 +112,9 @@ func (c *nodesAddCommand) run(s streams) int {
 func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member rebalance.Member, existed bool, err error) {
 	find := func() (rebalance.Member, bool) {
 		members, _ := api.Nodes(ctx) // if this fails, the manager's answer to the request counts
-		i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == c.node.Name })
-		if i < 0 {
-			return rebalance.Member{}, false
-		}
-		return members[i], true
+		return findMember(members, c.node.Name)
 	}
-	if c.IfNotExists {
-		_, existed = find()
-	}
+	_, existed = find()
 	member, refusal := api.AddNode(ctx, c.node)
 	if !c.mayExist(refusal) {
 		return member, existed, refusal
@@ -161,13 +175,26 @@ type nodesRemoveCommand struct {
 }
 
 func (c *nodesRemoveCommand) run(s streams) int {
-	done := "removed " + c.Name + "; remove it from the configuration too"
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ struct{}, err error) {
-		if err = api.RemoveNode(ctx, c.Name); c.isGone(err) {
-			done, err = c.Name+" is not a member", nil
+	type removal struct {
+		Changed bool `json:"changed"`
+	}
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (removal, error) {
+		err := api.RemoveNode(ctx, c.Name)
+		if c.isAbsent(err, func() (bool, error) {
+			members, err := api.Nodes(ctx)
+			_, found := findMember(members, c.Name)
+			return found, err
+		}) {
+			return removal{}, nil
 		}
-		return struct{}{}, err
-	}, func(screen *console.Console, _ struct{}) { screen.Step(done) })
+		return removal{Changed: true}, err
+	}, func(screen *console.Console, done removal) {
+		if done.Changed {
+			screen.Step("removed " + c.Name + "; remove it from the configuration too")
+		} else {
+			screen.Step(c.Name + " is not a member")
+		}
+	})
 }
 
 // nodesEditCommand changes the settings of a node, or the addresses of several.
@@ -220,22 +247,32 @@ func (c *nodesEditCommand) validate() error {
 }
 
 func (c *nodesEditCommand) run(s streams) int {
-	changed := func(screen *console.Console, member rebalance.Member) {
-		screen.Step(fmt.Sprintf("changed %s: address %s, group %q, weight %d",
-			member.Name, member.Addr, member.Group, max(member.Weight, 1)))
+	changed := func(screen *console.Console, member changedMember) {
+		format := "changed %s: address %s, group %q, weight %d"
+		if !member.Changed {
+			format = "%s is unchanged: address %s, group %q, weight %d"
+		}
+		screen.Step(fmt.Sprintf(format, member.Name, member.Addr, member.Group, max(member.Weight, 1)))
 	}
 	if c.moved != nil {
-		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]rebalance.Member, error) {
-			return api.EditNodes(ctx, c.moved)
-		}, func(screen *console.Console, members []rebalance.Member) {
+		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (all []changedMember, err error) {
+			before, _ := api.Nodes(ctx) // if this fails, the edit counts as a change
+			members, err := api.EditNodes(ctx, c.moved)
+			for _, member := range members {
+				all = append(all, changedSince(before, member))
+			}
+			return all, err
+		}, func(screen *console.Console, members []changedMember) {
 			for _, member := range members {
 				changed(screen, member)
 			}
 		})
 	}
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Member, error) {
-		return api.EditNode(ctx, c.Names[0], c.edit())
-	}, func(screen *console.Console, member rebalance.Member) {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (changedMember, error) {
+		before, _ := api.Nodes(ctx) // if this fails, the edit counts as a change
+		member, err := api.EditNode(ctx, c.Names[0], c.edit())
+		return changedSince(before, member), err
+	}, func(screen *console.Console, member changedMember) {
 		changed(screen, member)
 		switch {
 		case c.Agent != nil && *c.Agent != "":

@@ -173,8 +173,8 @@ func (c *nodesRetireCommand) run(s streams) int {
 				failedOn, exit = next.empty, exitComplete
 			}
 		case next.remove == nil:
-			printResult(s, c.JSON, map[string][]string{"retired": c.Names},
-				fixedText[map[string][]string]("retired %s", advice.And(c.Names)))
+			printResult(s, c.JSON, map[string]any{"retired": c.Names, "changed": step > 0},
+				fixedText[map[string]any]("retired %s", advice.And(c.Names)))
 			return exitComplete
 		case hasLostVBuckets(status):
 			exit = c.status(errLostVBuckets, s)

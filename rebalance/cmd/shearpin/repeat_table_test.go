@@ -38,6 +38,8 @@ var repetitions = map[string][]repetition{
 		then: "set a key value --durable",
 	}, {
 		given: slowRebalance, twice: "orders --if-not-exists",
+	}, {
+		given: "buckets create a --vbuckets 4 && buckets delete a --yes", twice: "a --vbuckets 4 --directory fast --if-not-exists",
 	}},
 	"buckets edit": {{
 		twice: "orders --quota 200MiB", pair: [2]string{"orders --quota 300MiB", "orders --compression off"},
@@ -50,6 +52,8 @@ var repetitions = map[string][]repetition{
 	}, {
 		given: twoBuckets, twice: "b --yes --if-exists", pair: [2]string{"a --yes --if-exists", "a --yes --if-exists"},
 		then: "buckets --json", lacks: `"name":"[ab]"`,
+	}, {
+		given: slowRebalance, twice: "a --yes --if-exists",
 	}},
 	"buckets adopt":            {{given: twoBuckets, twice: "orders", pair: [2]string{"a", "b"}}},
 	"buckets acknowledge-loss": {{twice: "orders", pair: [2]string{"orders", "orders"}}},
@@ -77,6 +81,8 @@ var repetitions = map[string][]repetition{
 	}, {
 		given: twoScopes, twice: "orders a --yes --if-exists", pair: [2]string{"orders b --yes --if-exists", "orders b --yes --if-exists"},
 		then: "collections list orders", lacks: "empty scope",
+	}, {
+		given: slowRebalance, twice: "orders a --yes --if-exists",
 	}},
 
 	"users add": {{
@@ -116,6 +122,8 @@ var repetitions = map[string][]repetition{
 		{given: spareNodes, twice: "n3", again: `"code":"unknown_node"`},
 		{given: spareNodes, pair: [2]string{"n3", "n4"}, then: "nodes", lacks: `\bn[34] `},
 		{given: spareNodes, twice: "n3 --if-exists", pair: [2]string{"n4 --if-exists", "n4 --if-exists"}, then: "nodes", lacks: `\bn[34] `},
+		{given: slowRebalance, twice: "n3 --if-exists"},
+		{given: slowRebalance, twice: "n0 --if-exists", refusal: `"code":"rebalance_running"`},
 	},
 	"nodes retire": {{given: spareNodes, twice: "n3", pair: [2]string{"n2", "n4"}, then: "nodes", lacks: `\bn[234] `}},
 	"failover":     {{given: spareNodes, twice: "n2", pair: [2]string{"n3", "n4"}, loser: `"code":"failover_running"`}},

@@ -280,3 +280,54 @@ func TestGetAndSetTakeACollection(t *testing.T) {
 	assert.Contains(t, rc.fails("get orders key --collection shop.other"), `no collection "shop.other"`)
 	assert.Contains(t, rc.fails("set orders key value --collection other.carts"), `no collection "other.carts"`)
 }
+
+func TestEveryChangeOfUsersAndNodesSaysWhetherItChangedAnything(t *testing.T) {
+	p := newPlaybook(t)
+	lines := []string{
+		"users add app --role data_reader:* --if-not-exists", "users edit app --role data_writer[orders]",
+		"users password app --keep-old --password-file $DIR/password", "users password app --drop-old", "users remove app --if-exists",
+		"nodes add n3=$n3", "nodes add n4=$n4 --if-not-exists", "nodes edit n3 --weight 2", "nodes remove n3 --if-exists", "nodes retire n4",
+	}
+	for _, line := range lines {
+		for _, changed := range []bool{true, false} {
+			assert.Contains(t, p.must(line+" --json"), fmt.Sprintf(`"changed":%t`, changed), line)
+		}
+	}
+	assert.Contains(t, p.must("nodes edit n0="+p.nodes[0].Addr()+" --json"), `"changed":false}]`)
+	for _, c := range everyCommand(t) {
+		if group, _, _ := strings.Cut(c.name, " "); (group == "users" || group == "nodes") && !c.isReadOnly() {
+			assert.True(t, slices.ContainsFunc(lines, func(line string) bool { return strings.HasPrefix(line, c.name) }), c.name)
+		}
+	}
+}
+
+func TestNoCommandPrintsNullForAnEmptyList(t *testing.T) {
+	p := newPlaybook(t)
+	assert.Equal(t, "[]\n", p.must("buckets acknowledge-loss orders --json"))
+	p.must("buckets delete orders --yes")
+	assert.Equal(t, "[]\n", p.must("reports --json"))
+	for _, c := range everyCommand(t) {
+		if c.isReadOnly() && c.hasFlag("control") && len(c.node.Positional) == 0 {
+			printed, _ := p.enter(c.line, true)
+			assert.NotEqual(t, "null\n", printed, c.name)
+		}
+	}
+}
+
+func TestTheSnapshotsOfAFileSystemAreNotTakenForBackups(t *testing.T) {
+	p := newPlaybook(t)
+	addSnapshots := func(dirs ...string) {
+		for _, dir := range dirs {
+			require.NoError(t, os.MkdirAll(filepath.Join(p.scratch, dir, ".snapshot", "1"), 0o700))
+		}
+	}
+	addSnapshots("one", "all", "all/clusters", "all/buckets")
+	p.must("buckets create .hidden --vbuckets 4 && set .hidden key value --durable")
+	p.must("backup create orders $DIR/one && backup create-cluster $DIR/all")
+	checked := p.must("backup check $DIR/all")
+	assert.Contains(t, checked, ".hidden")
+	assert.NotContains(t, checked, "snapshot")
+	p.must("buckets flush orders --yes && buckets delete .hidden --yes")
+	assert.NotContains(t, p.must("backup restore-cluster $DIR/all"), "snapshot")
+	assert.Equal(t, "value", p.must("get .hidden key"))
+}

@@ -70,6 +70,7 @@ type changedUsers struct {
 	cluster.Users
 
 	Generated string `json:"password,omitempty"`
+	Changed   bool   `json:"changed"`
 }
 
 func (f *userFlags) validate() error {
@@ -87,7 +88,7 @@ func (f *userFlags) change(s streams, generated string, send func(context.Contex
 		if f.unchanged != "" {
 			generated = ""
 		}
-		return changedUsers{all, generated}, err
+		return changedUsers{all, generated, f.unchanged == ""}, err
 	}, func(screen *console.Console, answer changedUsers) {
 		if f.unchanged != "" {
 			screen.Step(f.unchanged)
@@ -104,6 +105,27 @@ func (f *userFlags) change(s streams, generated string, send func(context.Contex
 		return fail(errors.New("the change is stored, but not every node has it yet; the manager keeps trying"), exitFailed, s)
 	}
 	return status
+}
+
+func (f *userFlags) findIn(all cluster.Users) (cluster.User, bool) {
+	i := slices.IndexFunc(all.Users, func(u cluster.User) bool { return u.Name == f.Name })
+	if i < 0 {
+		return cluster.User{}, false
+	}
+	return all.Users[i], true
+}
+
+// edit sends an edit, and notes if the user was like that already. The manager doesn't say whether
+// a password that replaces all others is a new one, so that always counts as a change.
+func (f *userFlags) edit(ctx context.Context, api *client.Client, edit cluster.UserEdit) (cluster.Users, error) {
+	before, _ := api.Users(ctx) // if this fails, the edit counts as a change
+	after, err := api.EditUser(ctx, f.Name, edit)
+	was, existed := f.findIn(before)
+	now, _ := f.findIn(after)
+	if existed && slices.Equal(was.Roles, now.Roles) && was.Rotating == now.Rotating && (edit.Password == "" || edit.KeepOld) {
+		f.unchanged = f.Name + " is unchanged"
+	}
+	return after, err
 }
 
 // withPassword sends a change that needs a new password.
@@ -134,12 +156,12 @@ func (c *usersAddCommand) run(s streams) int {
 			return all, refusal
 		}
 		all, err := api.Users(ctx)
-		i := slices.IndexFunc(all.Users, func(u cluster.User) bool { return u.Name == c.Name })
-		if i < 0 {
+		existing, exists := c.findIn(all)
+		if !exists {
 			return cluster.Users{}, cmp.Or(err, refusal)
 		}
 		var found differences
-		found.compare("the roles", fmt.Sprint(all.Users[i].Roles), fmt.Sprint(roles))
+		found.compare("the roles", fmt.Sprint(existing.Roles), fmt.Sprint(roles))
 		if err := found.refusal("user " + c.Name); err != nil {
 			return cluster.Users{}, err
 		}
@@ -150,7 +172,7 @@ func (c *usersAddCommand) run(s streams) int {
 
 func (c *usersEditCommand) run(s streams) int {
 	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
-		return api.EditUser(ctx, c.Name, cluster.UserEdit{Roles: users.Canonical(c.Role)})
+		return c.edit(ctx, api, cluster.UserEdit{Roles: users.Canonical(c.Role)})
 	})
 }
 
@@ -163,7 +185,7 @@ func (c *usersPasswordCommand) validate() error {
 
 func (c *usersPasswordCommand) run(s streams) int {
 	send := func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
-		return api.EditUser(ctx, c.Name, cluster.UserEdit{Password: password, KeepOld: c.KeepOld, DropOld: c.DropOld})
+		return c.edit(ctx, api, cluster.UserEdit{Password: password, KeepOld: c.KeepOld, DropOld: c.DropOld})
 	}
 	if c.DropOld {
 		return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) { return send(ctx, api, "") })

@@ -200,7 +200,7 @@ func acquire(folder string) (release func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	listed = slices.DeleteFunc(listed, func(d fs.DirEntry) bool { return d.Name() == "lost+found" })
+	listed = slices.DeleteFunc(listed, func(d fs.DirEntry) bool { return slices.Contains(ofFileSystem, d.Name()) })
 	if len(listed) > 0 && !slices.ContainsFunc(listed, func(d fs.DirEntry) bool { return d.Name() == lockName }) {
 		if entries, _ := scan(folder); !slices.ContainsFunc(entries, entry.complete) { // a copy of a folder may lack the lock
 			return nil, fmt.Errorf("%s is not empty, and is not a folder of backups", folder)
@@ -218,3 +218,6 @@ func acquire(folder string) (release func(), err error) {
 	}
 	return func() { _ = f.Close() }, nil // nothing was written to it
 }
+
+// ofFileSystem are the directories that file systems keep at the top of an empty volume.
+var ofFileSystem = []string{"lost+found", ".snapshot", ".snapshots", ".zfs"}

@@ -25,6 +25,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -80,11 +81,27 @@ func subdirectories(dir string) (names []string, err error) {
 	return names, err
 }
 
+// isHidden reports whether a directory may belong to the file system, as .snapshot does.
+func isHidden(name string) bool { return strings.HasPrefix(name, ".") }
+
+// bucketNames lists the buckets that have a directory in a folder. A bucket's name may begin with a
+// dot too, so a hidden directory counts if it has a backup of that bucket.
+func bucketNames(ctx context.Context, folder string) ([]string, error) {
+	names, err := subdirectories(filepath.Join(folder, bucketsDir))
+	return slices.DeleteFunc(names, func(name string) bool {
+		if !isHidden(name) {
+			return false
+		}
+		all, _ := backup.List(ctx, filepath.Join(folder, bucketsDir, name)) // the settings show if a bucket is missing
+		return !slices.ContainsFunc(all, func(b backup.Summary) bool { return b.Bucket == name })
+	}), err
+}
+
 // loadSettings reads the settings of all clusters in a folder, the oldest first. After an error, it
 // returns those that can be read.
 func loadSettings(folder string) (all []*settings, err error) {
 	uuids, err := subdirectories(filepath.Join(folder, clustersDir))
-	for _, uuid := range uuids {
+	for _, uuid := range slices.DeleteFunc(uuids, isHidden) {
 		var s settings
 		if unreadable := backup.ReadSealed(filepath.Join(folder, clustersDir, uuid, settingsName), &s); unreadable != nil {
 			err = errors.Join(err, unreadable)
@@ -100,7 +117,7 @@ func loadSettings(folder string) (all []*settings, err error) {
 // folders. The error describes any problem with the saved settings or stores, or which buckets lack
 // a folder. A bucket that was deleted during its first backup only gets a warning.
 func BucketFolders(ctx context.Context, folder string, warn func(string)) (folders []string, err error) {
-	names, err := subdirectories(filepath.Join(folder, bucketsDir))
+	names, err := bucketNames(ctx, folder)
 	if err != nil {
 		return nil, nil //nolint:nilerr // whoever reads the folder as that of a bucket reports it
 	}

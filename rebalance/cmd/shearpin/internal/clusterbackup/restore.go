@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -237,7 +236,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 	for _, b := range s.Buckets {
 		buckets = append(buckets, plannedBucket{bucket: b})
 	}
-	names, err := subdirectories(filepath.Join(j.Folder, bucketsDir))
+	names, err := bucketNames(ctx, j.Folder)
 	for _, name := range names {
 		if !slices.ContainsFunc(buckets, func(b plannedBucket) bool { return b.Name == name }) {
 			buckets = append(buckets, plannedBucket{bucket: bucket{Bucket: client.Bucket{Name: name}}})
@@ -283,10 +282,6 @@ func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus)
 	}
 	return names, nil
 }
-
-// afterDeletion matches the suffix that the manager appends to the directory of a bucket whose name
-// was used before.
-var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
 func active(status cluster.Status) []cluster.Member {
 	return slices.DeleteFunc(slices.Clone(status.Members), func(m cluster.Member) bool { return m.Membership != cluster.Active })
@@ -335,7 +330,7 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			b.QuotaBytes = has.QuotaBytes
 		}
 	}
-	b.Directory = afterDeletion.ReplaceAllString(b.Directory, "")
+	b.Directory = defaults.GivenDirectory(b.Directory)
 }
 
 // createBucket ensures that the bucket b exists with the planned settings.
