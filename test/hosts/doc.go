@@ -6,7 +6,8 @@
 // into namespaces of its own, where its only network is a bridge to the hosts, so nothing can reach
 // or be reached from outside, and no host outlives it.
 //
-// The tests need root, debootstrap, systemd-container, iproute2 and openssh-client:
+// The tests need root, loop devices, debootstrap, systemd-container, iproute2, e2fsprogs and
+// openssh-client:
 //
 //	go -C test/hosts test -timeout 2h [-engine /opt/couchbase/bin/memcached] [-package FILE.deb] [-etcd-package FILE.deb]
 //		[-release-package FILE.deb] [-node-modules DIR]

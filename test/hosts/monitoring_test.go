@@ -91,7 +91,9 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 	}
 	const folder = "/var/lib/shearpin-engine"
 	n1 := d.hosts[1]
-	n1.run("mount -t tmpfs -o size=200M,mode=700,uid=shearpin,gid=shearpin none " + folder)
+	n1.mountSmallDisk(folder)
+	n1.run("chown shearpin: " + folder + "; chmod 700 " + folder)
+	size := n1.run("set -- $(df -B1 --output=used,avail " + folder + " | tail -n 1); echo $(($1 + $2))") // without root's blocks
 	d.run(initCommands(t))
 	d.startPrometheus()
 
@@ -99,7 +101,7 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 		began := time.Now()
 		s.awaitSeries(began, 6, "up == 1")
 		s.awaitSeries(began, 3, "shearpin_node_machine_memory_available_bytes > 0")
-		s.awaitSeries(began, 1, `shearpin_node_disk_size_bytes{node="n1"} == 200 * 2^20`)
+		s.awaitSeries(began, 1, `shearpin_node_disk_size_bytes{node="n1"} == `+size)
 		if *engine != "" {
 			s.awaitSeries(began, 6, "shearpin_node_connections < shearpin_node_connections_limit")
 		}
@@ -130,7 +132,7 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 		assert.Regexp(s.t, `n1: its disk is 9\d% full`, n1.shearpin("status"))
 
 		began = time.Now()
-		n1.run("! cat /dev/zero >> " + folder + "/filler")
+		n1.fill(folder + "/filler")
 		n1.run("cd /etc/shearpin; for key in $(seq 12); do head -c 20000 /dev/urandom | base64 -w 0 | xargs shearpin set orders $key; done")
 		s.awaitSeries(began, 1, firingAlert("ShearpinNodeFull", "critical", "n1"))
 

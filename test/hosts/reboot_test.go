@@ -298,7 +298,7 @@ func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
 	c := newIdle(t, 1)
 	full := c.hosts[1]
 	full.shrinkDisk()
-	full.run("! cat /dev/zero > " + filler)
+	full.fill(filler)
 	const unsaved = 30
 	binary := &gocb.UpsertOptions{Transcoder: gocb.NewRawBinaryTranscoder()}
 	for i := range unsaved { // an engine only notices a full disk when it has to write
@@ -317,6 +317,9 @@ func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
 		}
 	}
 	require.Len(t, commands, 3, output)
+	assert.NotContains(t, output, "no manager has answered")
+	assert.NotContains(t, c.run("shearpin nodes"), "failed over")
+	assert.Contains(t, c.run("shearpin buckets map orders"), full.node())
 	c.run(commands[0])
 	began := time.Now()
 	full.patch(commands[1])

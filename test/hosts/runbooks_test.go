@@ -125,25 +125,6 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	})
 }
 
-// shrinkDisk moves a host's data and a folder of its journal to a small disk, without a handover.
-func (h *host) shrinkDisk() {
-	h.run(`touch /var/lib/shearpin-engine/stopping; systemctl stop shearpin-agent shearpin-engine
-		mkdir -p /small; mount -t tmpfs -o size=200M none /small; mkdir /small/journal; cp -a /var/lib/shearpin-engine /small/engine
-		mount --bind /small/engine /var/lib/shearpin-engine
-		journal=/run/log/journal/$(cat /etc/machine-id); mkdir -p $journal; mount --bind /small/journal $journal
-		systemctl start shearpin-agent shearpin-engine`)
-	h.deployment.run("shearpin wait --healthy")
-}
-
-// filler passes for an old journal file.
-const filler = "/small/journal/system@0000000000000001-0000000000000001.journal~"
-
-func (c *busyCluster) fillDisk(h *host) {
-	h.run("! cat /dev/zero > " + filler)
-	c.awaitStatus("Make room on " + h.node())
-	c.awaitStatus(h.node() + ": its disk is 100% full")
-}
-
 func TestRunbooksThatChangeTheMachines(t *testing.T) {
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.runbook("Make room", "", func() { c.hosts[1].shrinkDisk(); c.fillDisk(c.hosts[1]) })

@@ -162,7 +162,7 @@ func (p *partitionedCluster) fullDisk() {
 	full.shrinkDisk()
 	operator.shearpin("auto-failover on --after 2s --disk-period 5s --add-back-after never")
 	vb := slices.IndexFunc(p.chains(operator), func(c vbmap.Chain) bool { return c.Active() == full.node() })
-	full.run("! cat /dev/zero > " + filler)
+	full.fill(filler)
 	_, err := p.connect(full).Set(p.t.Context(), uint16(vb), "unsaved0", incompressible(1<<20), 0, 0, 0)
 	require.NoError(p.t, err)
 	p.eventually(func(c *assert.CollectT) { assert.NotContains(c, p.chains(operator).Nodes(), full.node()) })
