@@ -220,11 +220,11 @@ type Managers struct {
 	Standbys []Manager `json:"standbys"`
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int `json:"missing,omitempty"`
-	// MissingURLs has the configured URLs of those managers. It is empty if a running manager doesn't
-	// know its own URL, or if the leader is older than 1.3.
+	// MissingURLs has the configured URLs of those managers. It is empty if a running manager
+	// doesn't know its own URL, or if the leader is older than 1.3.
 	MissingURLs []string `json:"missing_urls,omitempty"`
 
-	Etcd    []EtcdMember `json:"etcd"`
+	Etcd []EtcdMember `json:"etcd"`
 	// EtcdPeers lists the peer URLs of etcd's actual members, whereas Etcd lists the configured
 	// endpoints. It is empty if etcd doesn't report its members.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`

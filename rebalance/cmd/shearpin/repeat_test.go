@@ -286,7 +286,8 @@ func TestEveryChangeOfUsersAndNodesSaysWhetherItChangedAnything(t *testing.T) {
 	lines := []string{
 		"users add app --role data_reader:* --if-not-exists", "users edit app --role data_writer[orders]",
 		"users password app --keep-old --password-file $DIR/password", "users password app --drop-old", "users remove app --if-exists",
-		"nodes add n3=$n3", "nodes add n4=$n4 --if-not-exists", "nodes edit n3 --weight 2", "nodes remove n3 --if-exists", "nodes retire n4",
+		"nodes add n3=$n3", "nodes add n4=$n4 --if-not-exists", "nodes edit n3 --weight 2", "nodes remove n3 --if-exists",
+		"nodes retire n4",
 	}
 	for _, line := range lines {
 		for _, changed := range []bool{true, false} {

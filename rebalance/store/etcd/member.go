@@ -39,10 +39,6 @@ type member struct {
 	endRenewals context.CancelFunc
 }
 
-func newMember(life context.Context, o *Options, endpoint string, t *timeouts) *member {
-	return &member{options: o, endpoint: endpoint, route: resolve.System.RouteTo(endpoint), timeouts: t, life: life}
-}
-
 func (m *member) connect() (*clientv3.Client, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

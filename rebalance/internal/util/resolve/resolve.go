@@ -88,7 +88,9 @@ func (d *Dialer) nameIn(addr string) string {
 	return name
 }
 
-func isSocket(addr string) bool { return strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:") }
+func isSocket(addr string) bool {
+	return strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:")
+}
 
 func (d *Dialer) host(name string) host {
 	d.mu.Lock()

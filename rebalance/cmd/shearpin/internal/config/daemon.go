@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io/fs"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
