@@ -54,6 +54,8 @@ type bridge struct {
 	// Answers and events use separate queues, so that an event subscriber can wait for an answer.
 	// If the answer queue is full, further answers become dead letters.
 	answers, events outbox
+	// warnedTypes has the types of the persistent actors that were reported for having no name.
+	warnedTypes sync.Map
 
 	// mu is taken before the lock of a process.
 	mu       sync.Mutex

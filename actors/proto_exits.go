@@ -40,8 +40,9 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 // sharedState is the state that all systems in one ActorSystem share. It lives in the registry, so
 // that there is no global state.
 type sharedState struct {
-	system *actor.ActorSystem
-	lastID atomic.Uint64
+	system   *actor.ActorSystem
+	lastID   atomic.Uint64
+	journals journalClaims
 
 	mu sync.Mutex
 	// exits is a ring buffer. Once it is full, next is the index of its oldest entry. places maps
@@ -59,7 +60,9 @@ type recordedExit struct {
 func sharedIn(system *actor.ActorSystem) *sharedState {
 	process, found := system.ProcessRegistry.GetLocal(ExitReasons)
 	if !found {
-		system.ProcessRegistry.Add(&sharedState{system: system, places: map[string]int{}}, ExitReasons)
+		s := &sharedState{system: system, places: map[string]int{}}
+		s.journals.byName = map[string]map[*journalClaim]bool{}
+		system.ProcessRegistry.Add(s, ExitReasons)
 		process, _ = system.ProcessRegistry.GetLocal(ExitReasons) // another system may have been faster
 	}
 	return process.(*sharedState)

@@ -27,6 +27,13 @@ import (
 // in a continuation of ReenterAfter. The actor runs on its own dispatcher, so it can't be part of a
 // simulation.
 //
+// If the process has a name, Proto.Actor's persistence plugin uses that name, after the system's
+// NamePrefix, as the key of the actor's journal. The key of a child is "name/child". The start then
+// waits until no persistent actor of an earlier process with that name is running, so that nothing
+// is added to a journal after it has been replayed. For the same reason, a continuation of
+// ReenterAfter is dropped if its persistent actor has stopped and the process has exited. Without a
+// name, the key changes with each start, and a warning is logged once for each type of actor.
+//
 // The start fails if the program is built with a version of Proto.Actor whose internals differ from
 // those of the versions listed in docs/actors.md.
 func FromProps(props *actor.Props) Process {
@@ -39,8 +46,10 @@ func FromProps(props *actor.Props) Process {
 type actorProcess struct {
 	Base
 	*bridge
-	props       *actor.Props
-	adapter     *adapter
+	props   *actor.Props
+	adapter *adapter
+	// id is the ID under which the actor is spawned. No other incarnation has it.
+	id          string
 	pid, parent *actor.PID
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
@@ -71,6 +80,10 @@ func (ap *actorProcess) Init(c *Context) error {
 		return c.self.Reason() // it was killed at once
 	}
 	c.TrapExits()
+	life := c.self.lifetime()
+	if err := ap.awaitJournals(life); err != nil {
+		return err
+	}
 	if err := ap.spawn(); err != nil {
 		return err
 	}
@@ -78,7 +91,6 @@ func (ap *actorProcess) Init(c *Context) error {
 		ap.markStarted()
 		ap.watch(ap.pid, func(*actor.Terminated) { ap.end() })
 	}
-	life := c.self.lifetime()
 	if !c.self.launch(life, func(context.Context) any { return ap.await(life) }) {
 		ap.await(life) // it was killed meanwhile
 	}
@@ -99,28 +111,33 @@ func (ap *actorProcess) Init(c *Context) error {
 	return ap.reason()
 }
 
-// spawn starts the actor with its own props, except that its mailbox is observed.
+// spawn starts the actor with its own props, except that its mailbox is observed, and that the
+// persistence plugin gets the name of the process.
 func (ap *actorProcess) spawn() (err error) {
-	registry, props := ap.actors.ProcessRegistry, *ap.props
-	newMailbox, err := mailboxOf(&props)
+	registry := ap.actors.ProcessRegistry
+	props, err := ap.addPersistenceHooks(ap.props)
+	if err != nil {
+		return err
+	}
+	newMailbox, err := mailboxOf(props)
 	if err != nil {
 		return err
 	}
 	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox {
 		return &actorMailbox{Mailbox: newMailbox(), owner: ap}
 	}))
-	id := ap.shared.nextID()
-	ap.parent, _ = registry.Add(parent{ap}, "parent"+id)
+	ap.id = ap.shared.nextID()
+	ap.parent, _ = registry.Add(parent{ap}, "parent"+ap.id)
 	defer func() {
 		if ap.target == nil { // an error, or a panic in the producer or in OnInit
 			registry.Remove(ap.parent)
-			registry.Remove(ap.actors.NewLocalPID(id))
+			registry.Remove(ap.actors.NewLocalPID(ap.id))
 		}
 		if ap.unsupported != nil {
 			_, err = recover(), ap.unsupported
 		}
 	}()
-	if ap.pid, err = propsSpawner()(ap.actors, id, &props, spawner{actor.NewRootContext(ap.actors, nil), ap.parent}); err == nil {
+	if ap.pid, err = propsSpawner()(ap.actors, ap.id, props, spawner{actor.NewRootContext(ap.actors, nil), ap.parent}); err == nil {
 		ap.target = ap.process(ap.pid)
 	}
 	return err

@@ -4,7 +4,8 @@ import "github.com/asynkron/protoactor-go/actor"
 
 // A supervised actor is observed from outside, between its mailbox and its context. Middleware or a
 // context decorator would change what the actor and its own middleware see: envelopes instead of
-// bare messages, and no panics.
+// bare messages, and no panics. Only persistent actors get both, in proto_persistence.go: they have
+// middleware anyway.
 
 // actorContext is what Proto.Actor registers with a mailbox.
 type actorContext interface {

@@ -12,9 +12,10 @@ import (
 )
 
 // Proto.Actor has no getters for the mailbox that is configured in props, nor for an actor's stash.
-// This file reads both from unexported fields. It checks each field when an actor is started, so
-// that a version of Proto.Actor in which a field has changed is rejected, instead of silently
-// losing mailboxes or messages.
+// Nor can it add a hook, middleware or a decorator ahead of those that props already have. This
+// file reaches all of these through unexported fields. It checks each field when an actor is
+// started, so that a version of Proto.Actor in which a field has changed is rejected, instead of
+// silently losing mailboxes, messages or journals.
 
 const protoModule = "github.com/asynkron/protoactor-go"
 
@@ -69,6 +70,39 @@ func privateField[T any](pointer any, fields ...string) (func() T, error) {
 		reflect.ValueOf(&value).Elem().Set(reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Elem())
 		return value
 	}, nil
+}
+
+// privatePointer returns the address of a field of the struct that pointer points to.
+func privatePointer[T any](pointer any, name string) (*T, error) {
+	owner := reflect.ValueOf(pointer).Elem()
+	field := owner.FieldByName(name)
+	if !field.IsValid() || field.Type() != reflect.TypeFor[T]() {
+		return nil, &unsupportedError{field: owner.Type().String() + "." + name}
+	}
+	return (*T)(field.Addr().UnsafePointer()), nil
+}
+
+// contextChains points to the composed receiver middleware and the composed context decorators of
+// one actor. Each function is nil if the actor has none.
+type contextChains struct {
+	receiver  *actor.ReceiverFunc
+	decorator *actor.ContextDecoratorFunc
+}
+
+// chainsOf returns the chains of an actor that has not started yet. It first gives the actor its
+// own copy of its props, so that a change to the chains affects no other routee of the same router.
+func chainsOf(context actor.Context) (chains contextChains, err error) {
+	props, err := privatePointer[*actor.Props](context, "props")
+	if err != nil {
+		return chains, err
+	}
+	own := **props
+	*props = &own
+	if chains.receiver, err = privatePointer[actor.ReceiverFunc](&own, "receiverMiddlewareChain"); err != nil {
+		return chains, err
+	}
+	chains.decorator, err = privatePointer[actor.ContextDecoratorFunc](&own, "contextDecoratorChain")
+	return chains, err
 }
 
 // mailboxOf returns the function that creates the mailboxes for props.

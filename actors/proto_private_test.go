@@ -14,6 +14,10 @@ func TestErrorNamesChangedProtoActorPrivateField(t *testing.T) {
 	assert.Regexp(t, `protoactor-go[ @]v0\.0\.0-\d{14}-\w{12}: the field actor\.Props\.renamed is missing`, err)
 	_, err = privateField[string](props, "mailboxProducer")
 	assert.ErrorContains(t, err, "actor.Props.mailboxProducer is missing or has changed its type")
+	for _, field := range []string{"renamed", "onInit"} {
+		_, err = privatePointer[string](props, field)
+		assert.ErrorContains(t, err, "actor.Props."+field+" is missing or has changed its type")
+	}
 }
 
 // futureContext is the context of a version of Proto.Actor that has renamed the stash.
