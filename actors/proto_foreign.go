@@ -114,7 +114,6 @@ func (ap *actorProcess) Init(c *Context) error {
 // spawn starts the actor with its own props, except that its mailbox is observed, and that the
 // persistence plugin gets the name of the process.
 func (ap *actorProcess) spawn() (err error) {
-	registry := ap.actors.ProcessRegistry
 	props, err := ap.addPersistenceHooks(ap.props)
 	if err != nil {
 		return err
@@ -127,11 +126,10 @@ func (ap *actorProcess) spawn() (err error) {
 		return &actorMailbox{Mailbox: newMailbox(), owner: ap}
 	}))
 	ap.id = ap.shared.nextID()
-	ap.parent, _ = registry.Add(parent{ap}, "parent"+ap.id)
+	ap.parent, _ = ap.actors.ProcessRegistry.Add(parent{ap}, "parent"+ap.id)
 	defer func() {
 		if ap.target == nil { // an error, or a panic in the producer or in OnInit
-			registry.Remove(ap.parent)
-			registry.Remove(ap.actors.NewLocalPID(ap.id))
+			ap.unregister()
 		}
 		if ap.unsupported != nil {
 			_, err = recover(), ap.unsupported
@@ -141,6 +139,12 @@ func (ap *actorProcess) spawn() (err error) {
 		ap.target = ap.process(ap.pid)
 	}
 	return err
+}
+
+// unregister removes what a failed spawn has left in the registry.
+func (ap *actorProcess) unregister() {
+	ap.actors.ProcessRegistry.Remove(ap.parent)
+	ap.actors.ProcessRegistry.Remove(ap.actors.NewLocalPID(ap.id))
 }
 
 // propsSpawner returns a function that spawns an actor with the spawn function of its props.
@@ -171,6 +175,15 @@ func (ap *actorProcess) await(life context.Context) any {
 
 func (ap *actorProcess) markStarted() { ap.starting.Do(func() { close(ap.started) }) }
 
+func (ap *actorProcess) hasStarted() bool {
+	select {
+	case <-ap.started:
+		return true
+	default:
+		return false
+	}
+}
+
 // fail records a crash, and stops the actor. After a panic, the stack still has the frames that
 // panicked.
 func (ap *actorProcess) fail(failure *actor.Failure) {
@@ -178,12 +191,14 @@ func (ap *actorProcess) fail(failure *actor.Failure) {
 	if failure.Reason != ErrGoexit {
 		reason = NewPanicError(failure.Reason)
 	}
+	if isRouter := failure.Who.Id == ap.id+"/router"; isRouter && !ap.hasStarted() {
+		ap.retryRouter(failure, reason)
+		return
+	}
 	if ap.failure.CompareAndSwap(nil, &reason) {
 		ap.shared.record(failure.Who.Id, reason) // for watchers of the actor itself
 	}
-	select {
-	case <-ap.started:
-	default:
+	if !ap.hasStarted() {
 		ap.failedToStart.Store(true)
 	}
 	if ap.mailbox != nil {
@@ -214,8 +229,14 @@ func (ap *actorProcess) send(message any) {
 		message = actor.WrapEnvelope(message) // wrap it, because a mailbox treats nil as an empty queue
 	case *actor.PoisonPill:
 		ap.stopReason.CompareAndSwap(nil, new(Shutdown))
+		ap.target.SendUserMessage(ap.pid, message)
+		return
 	}
-	ap.target.SendUserMessage(ap.pid, message)
+	if ap.mailbox == nil {
+		ap.sendToRouter(message)
+	} else {
+		ap.target.SendUserMessage(ap.pid, message)
+	}
 }
 
 // halt stops the actor without letting it handle the messages in its mailbox.

@@ -282,3 +282,45 @@ func TestARouterCanBeAChild(t *testing.T) {
 		assert.Equal(t, actors.Shutdown, pid.Reason())
 	})
 }
+
+// Proto.Actor's routers pick a routee in the sender's goroutine, and panic if none is left.
+func TestARequestToAPoolThatIsStoppingGetsTheReason(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		pool := router.NewRoundRobinPool(2, actor.WithFunc(on[string](func(c actor.Context) { c.Respond(c.Parent()) })))
+		sup := at.supervise("pool", pool)
+		owner, err := actors.Call[*actor.PID](t.Context(), at.sys.Whereis("pool"), "who is your parent")
+		require.NoError(t, err)
+		at.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+			switch msg := c.Message().(type) {
+			case *actor.Started:
+				c.Watch(owner)
+			case *actor.Terminated: // the routees are gone, and the process has yet to exit
+				c.Request(at.NewLocalPID("pool"), "late")
+			case error:
+				at.note(msg.Error())
+			}
+		}, actor.WithDispatcher(actor.NewSynchronizedDispatcher(10))))
+		synctest.Wait()
+		require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
+		assert.Equal(t, []string{"shutdown"}, at.takeNotes())
+	})
+}
+
+// hashFunc is a message that runs while a router picks its routee.
+type hashFunc func() string
+
+func (f hashFunc) Hash() string { return f() }
+
+func TestOnlyThePanicOfAStoppingRouterIsKeptFromTheSender(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		sup := at.supervise("pool", router.NewConsistentHashPool(2, actor.WithFunc(nothing)))
+		pid := at.NewLocalPID("pool")
+		assert.Panics(t, func() { at.Root.Send(pid, hashFunc(func() string { panic(errActor) })) })
+		response, err := at.Root.RequestFuture(pid, hashFunc(func() string {
+			assert.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
+			panic("no routees")
+		}), time.Second).Result()
+		require.NoError(t, err)
+		assert.ErrorIs(t, response.(error), actors.Shutdown)
+	})
+}
