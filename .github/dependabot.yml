@@ -9,6 +9,7 @@ updates:
       - /rebalance/cmd/shearpin/packaging
       - /test/hosts
       - /test/interop
+      - /test/protoactor
       - /test/remote
       - /test/tools
       - /test/tools/actionlint

@@ -1,0 +1,137 @@
+package protoactor
+
+import (
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"github.com/asynkron/protoactor-go/persistence"
+	"github.com/asynkron/protoactor-go/router"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// provider keeps journals in memory, and asks for a snapshot at every third event.
+type provider struct{ persistence.ProviderState }
+
+func newProvider() provider { return provider{persistence.NewInMemoryProvider(3)} }
+
+func (p provider) GetState() persistence.ProviderState { return p.ProviderState }
+
+// account stores its deposits as Int64Values, and its snapshots as UInt64Values.
+type account struct {
+	persistence.Mixin
+	balance int64
+	// replayed counts the events that came from the journal.
+	replayed int
+	onReplay func()
+}
+
+func (a *account) Receive(c actor.Context) {
+	switch msg := c.Message().(type) {
+	case *wrapperspb.Int64Value:
+		if a.Recovering() {
+			a.replayed++
+			a.onReplay()
+		} else {
+			a.PersistReceive(msg)
+		}
+		a.balance += msg.GetValue()
+	case *persistence.RequestSnapshot:
+		a.PersistSnapshot(wrapperspb.UInt64(uint64(a.balance)))
+	case *wrapperspb.UInt64Value:
+		a.balance = int64(msg.GetValue())
+	default:
+		obey(c)
+	}
+}
+
+func (p provider) options(onReplay func()) []actor.PropsOption {
+	return []actor.PropsOption{
+		actor.WithProducer(func() actor.Actor { return &account{onReplay: onReplay} }),
+		actor.WithReceiverMiddleware(persistence.Using(p)),
+	}
+}
+
+func (p provider) account() *actor.Props { return actor.PropsFromFunc(nil, p.options(func() {})...) }
+
+var deposit = wrapperspb.Int64(100)
+
+func balance(c actor.Context)  { c.Respond(c.Actor().(*account).balance) }
+func replayed(c actor.Context) { c.Respond(c.Actor().(*account).replayed) }
+func key(c actor.Context)      { c.Respond(c.Actor().(*account).Name()) }
+
+var persistencePrograms = []program{
+	{
+		name: "persistence/a snapshot and the events after it are replayed", want: "500, 500, 2, 600, account",
+		run: func(w *world) {
+			pid := w.spawn("account", newProvider().account())
+			for range 5 {
+				w.send(pid, deposit)
+			}
+			w.ask(pid, balance)
+			w.send(pid, crash)
+			w.ask(pid, balance)
+			w.ask(pid, replayed)
+			w.send(pid, deposit)
+			w.ask(pid, balance)
+			w.ask(pid, key)
+		},
+	},
+	{
+		name: "persistence/the next run starts its actors in another order", want: "100, 0",
+		run: func(w *world) {
+			props := newProvider().account()
+			w.send(w.spawn("first", props), deposit)
+			w.spawn("second", props)
+			w.reboot(slog.DiscardHandler)
+			second, first := w.spawn("second", props), w.spawn("first", props)
+			w.ask(first, balance)
+			w.ask(second, balance)
+		},
+	},
+	{
+		name: "persistence/a child survives its own crash and its parent's", want: "100, 200, bank/kid",
+		run: func(w *world) {
+			pid := w.spawn("bank", w.parentOf(newProvider().account()))
+			for _, failure := range []do{toChild(crash), crash} {
+				w.send(pid, toChild(deposit))
+				w.send(pid, failure)
+				w.ask(pid, toChild(balance))
+			}
+			w.ask(pid, toChild(key))
+		},
+	},
+	{
+		name: "persistence/a routee survives its crash", want: "100, true",
+		run: func(w *world) {
+			pid := w.spawn("pool", router.NewRoundRobinPool(1, newProvider().options(func() {})...))
+			w.send(pid, deposit)
+			w.send(pid, crash)
+			w.ask(pid, balance)
+			w.ask(pid, func(c actor.Context) { c.Respond(strings.HasPrefix(c.Actor().(*account).Name(), "pool/router/")) })
+		},
+	},
+	{
+		name: "persistence/a deposit waits in the mailbox during a crash", want: "100", supervised: "0", exception: lostMailbox,
+		run: func(w *world) {
+			pid, sent := w.spawn("account", newProvider().account()), make(chan struct{})
+			w.send(pid, func(c actor.Context) { <-sent; crash(c) })
+			w.send(pid, deposit)
+			close(sent)
+			<-time.After(time.Second)
+			w.ask(pid, balance)
+		},
+	},
+	{
+		name: "persistence/the first replay crashes", want: "started true, 100",
+		supervised: "started false, future: dead letter", exception: failedStart,
+		run: func(w *world) {
+			journals := newProvider()
+			journals.PersistEvent("account", 0, deposit)
+			pid, err := w.trySpawn("account", actor.PropsFromFunc(nil, journals.options(onlyOnce(func() { panic("no database") }))...))
+			w.see("started", err == nil)
+			w.ask(pid, balance)
+		},
+	},
+}
