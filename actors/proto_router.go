@@ -32,8 +32,8 @@ const maxRouterRestarts = 10
 
 // retryRouter handles the crash of a router that was spawning its routees, as when their producer
 // panics. The spawn of a router only returns once it has all its routees, so the router is
-// restarted, as Proto.Actor would do. If it keeps crashing, the start fails. Init then stays blocked
-// inside package router, and counts as lingering.
+// restarted, as Proto.Actor would do. If it keeps crashing, the start fails. Init then stays
+// blocked inside package router, and counts as lingering.
 func (ap *actorProcess) retryRouter(failure *actor.Failure, reason error) {
 	router := ap.process(failure.Who)
 	failure.RestartStats.Fail()

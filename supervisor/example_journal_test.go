@@ -68,8 +68,10 @@ func ExampleActor_journal() {
 		fmt.Println(err)
 		return
 	}
-	defer top.Stop(ctx, actors.Shutdown)
 	sys.Whereis("basket").Cast(wrapperspb.String(" plum"))
 	fmt.Println(sys.Whereis("basket").Call(ctx, "what is in it"))
-	// Output: basket: apple pear plum <nil>
+	fmt.Println(top.Stop(ctx, actors.Shutdown))
+	// Output:
+	// basket: apple pear plum <nil>
+	// <nil>
 }

@@ -242,7 +242,8 @@ func TestActorsThatSharePropsHaveTheirOwnJournals(t *testing.T) {
 		j := newJournals(t)
 		props := parentOf("kid", j.account(nothing))
 		for range 3 { // this leaves room for a fourth entry in each list
-			props.Configure(actor.WithOnInit(nothing), actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc { return next }))
+			props.Configure(actor.WithOnInit(nothing))
+			props.Configure(actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc { return next }))
 		}
 		props.Configure(actor.WithSpawnFunc(
 			func(system *actor.ActorSystem, id string, props *actor.Props, parent actor.SpawnerContext) (*actor.PID, error) {
@@ -342,7 +343,8 @@ func TestAStuckParentNeitherHoldsUpItsSuccessorNorWritesAfterIt(t *testing.T) {
 }
 
 func TestACrashWhileStoppingDoesNotKeepTheJournalInUse(t *testing.T) {
-	for name, crash := range map[string]func(actor.Context){"Stopping": on[*actor.Stopping](panics), "Stopped": on[*actor.Stopped](panics)} {
+	moments := map[string]func(actor.Context){"Stopping": on[*actor.Stopping](panics), "Stopped": on[*actor.Stopped](panics)}
+	for name, crash := range moments {
 		t.Run(name, func(t *testing.T) {
 			inEachFamily(t, func(t *testing.T, at *actorTree, j *journals, family func(*actor.Props) *actor.Props) {
 				var broken sync.Map
@@ -378,7 +380,9 @@ func TestAFailedStartDoesNotKeepTheJournalInUse(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		j := newJournals(t)
 		for _, props := range []*actor.Props{
-			j.account(nothing, actor.WithOnInit(panics)), j.account(on[*actor.Started](panics)), j.account(on[*persistence.ReplayComplete](panics)),
+			j.account(nothing, actor.WithOnInit(panics)),
+			j.account(on[*actor.Started](panics)),
+			j.account(on[*persistence.ReplayComplete](panics)),
 		} {
 			_, err := at.sys.Start(t.Context(), actors.FromProps(props), actors.WithName("top"))
 			require.ErrorIs(t, err, errActor)
@@ -426,7 +430,8 @@ func TestAPersistentActorWithoutANameGetsOneWarning(t *testing.T) {
 			inHousehold(t, func(t *testing.T, at *actorTree) {
 				log, j := at.newLoggedSystem(), newJournals(t)
 				props := test.family(j.account(on[*persistence.ReplayComplete](deposit)))
-				sup := at.start(supervisor.Spec{Children: []supervisor.ChildSpec{supervisor.Actor("id", props, actors.WithName(test.name))}})
+				child := supervisor.Actor("id", props, actors.WithName(test.name))
+				sup := at.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
 				for range 3 {
 					require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "id"))
 					_, err := supervisor.RestartChild(t.Context(), sup, "id")

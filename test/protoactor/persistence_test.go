@@ -3,7 +3,7 @@ package protoactor
 import (
 	"log/slog"
 	"strings"
-	"time"
+	"testing/synctest"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/asynkron/protoactor-go/persistence"
@@ -119,7 +119,7 @@ var persistencePrograms = []program{
 			w.send(pid, func(c actor.Context) { <-sent; crash(c) })
 			w.send(pid, deposit)
 			close(sent)
-			<-time.After(time.Second)
+			synctest.Wait()
 			w.ask(pid, balance)
 		},
 	},
