@@ -60,9 +60,14 @@ type lane struct {
 	calls, doubts int
 	// since is when the lane became busy or idle.
 	since time.Time
+	// took is how long the lane was busy before it last became idle.
+	took time.Duration
 }
 
 func (l *lane) addCalls(count int) {
+	if l.calls+count == 0 {
+		l.took = time.Since(l.since)
+	}
 	if l.calls == 0 || l.calls+count == 0 {
 		l.since = time.Now()
 	}
@@ -87,14 +92,15 @@ func (l *lane) isUnused() bool {
 	return checked != nil && l.isSilent(stalledAfter) && checked.node.WaitingSince().IsZero()
 }
 
-// isOverdue reports whether an answer is taking much longer than the link explains.
-func (l *lane) isOverdue() bool {
+// isOverdue reports whether an answer is taking much longer than the link explains, and much longer
+// than usual.
+func (l *lane) isOverdue(usual time.Duration) bool {
 	checked := l.checked.Load()
 	if checked == nil {
 		return false
 	}
 	since := checked.node.WaitingSince()
-	return !since.IsZero() && time.Since(since) >= max(stalledAfter, 4*checked.roundTrip)
+	return !since.IsZero() && time.Since(since) >= max(stalledAfter, 4*checked.roundTrip, 4*usual)
 }
 
 // takesMore reports whether a busy lane may get another call.
@@ -145,9 +151,29 @@ func (n *node) choose(w *call) *lane {
 // maybeLost reports whether l has been idle since before another lane fell silent. A firewall may
 // have dropped both, and a login costs less than a write in doubt.
 func (n *node) maybeLost(l *lane, kind Kind) bool {
-	return l.calls == 0 && slices.ContainsFunc(n.lanes[kind], func(other *lane) bool {
-		return other.calls > 0 && other.since.After(l.since) && other.isOverdue()
+	if l.calls > 0 {
+		return false
+	}
+	usual := n.usualWait(kind)
+	return slices.ContainsFunc(n.lanes[kind], func(other *lane) bool {
+		return other.calls > 0 && other.since.After(l.since) && other.isOverdue(usual)
 	})
+}
+
+// usualWait returns how long a write of this kind may take on a healthy connection, judging by the
+// lanes that were used recently. A durable write waits for replicas and disks, and so may a
+// callback. A plain write waits for neither.
+func (n *node) usualWait(kind Kind) (longest time.Duration) {
+	if kind == PlainWrite {
+		return 0
+	}
+	recently := time.Now().Add(-idleLimit)
+	for _, l := range n.lanes[kind] {
+		if l.since.After(recently) {
+			longest = max(longest, l.took)
+		}
+	}
+	return longest
 }
 
 // closeIdle disconnects the lanes that have been idle for period, except for the first keep of each

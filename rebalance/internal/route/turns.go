@@ -1,6 +1,9 @@
 package route
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // This file keeps writes in order, by the rule in the package's documentation.
 
@@ -155,12 +158,34 @@ func (n *node) leave(t *turn) {
 		if n.keys[key] = slices.DeleteFunc(n.keys[key], isIt); !n.isBusy(key) {
 			delete(n.keys, key)
 		} else {
+			t.passOverLateWrites(n.keys[key], awaitingKeys)
 			n.advance(n.keys[key][0])
 		}
 	}
+	t.passOverLateWrites(n.waiting[t.group], awaitingLane)
 	for g := range n.waiting {
 		if g.kind == t.kind {
 			n.assignLanes(g)
 		}
+	}
+}
+
+// passOverLateWrites reorders a queue in which turns have waited for t, in the given phase. If it
+// begins with durable writes that have too little time left, judging by how long t took, the next
+// turn goes ahead of them. Otherwise, in a long queue, each write would be sent just before its
+// deadline, and nearly all would time out. These calls are all unsent, so they need no order.
+func (t *turn) passOverLateWrites(queue []*turn, waiting phase) {
+	if t.kind != DurableWrite || t.phase != writing {
+		return
+	}
+	needed := time.Now().Add(2 * t.lane.took)
+	i := slices.IndexFunc(queue, func(other *turn) bool {
+		isLate := other.kind == DurableWrite && !other.deadline.IsZero() && other.deadline.Before(needed)
+		return !isLate || other.phase != waiting
+	})
+	if i > 0 && queue[i].phase == waiting {
+		next := queue[i]
+		copy(queue[1:], queue[:i])
+		queue[0] = next
 	}
 }

@@ -29,6 +29,8 @@ type call struct {
 	keys []string
 	// isNested means that a callback has made the call.
 	isBatch, isNested bool
+	// deadline is that of the caller's context, or zero.
+	deadline time.Time
 }
 
 // inCallback is a key in the contexts that callbacks get.
@@ -41,6 +43,7 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 		return c.Attempt(ctx, w.routed, w.addr, op)
 	}
 	w.isNested = ctx.Value(inCallback{}) != nil
+	w.deadline, _ = ctx.Deadline()
 	n, t, err := c.enter(w)
 	if err != nil {
 		return err
