@@ -174,7 +174,7 @@ func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Co
 	if request == nil {
 		return errors.New("kvclient: the request is nil")
 	}
-	return c.write(ctx, key, route.Write, request)
+	return c.write(ctx, key, route.Callback, request)
 }
 
 func (c *Client) write(ctx context.Context, key string, kind route.Kind, request func(context.Context, *kv.Client, uint16) error) error {

@@ -63,7 +63,7 @@ type part struct {
 	key string
 	// behind is set instead if it only has to wait for an earlier batch that is in doubt. One
 	// request then waits for all.
-	behind *turn
+	behind *keyLock
 	// sender spreads the vbuckets with durable writes.
 	sender int
 }
@@ -86,7 +86,7 @@ func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
 			p.group, p.sender = m.groupOf(DurableWrite, request.VBucket, false), senders[request.VBucket]
 		}
 		if n := c.nodes[p.addr]; n != nil && n.isBusy(string(request.Key)) && !slices.Contains(reads, request.Opcode) {
-			if queue := n.keys[string(request.Key)]; len(queue) == 1 && queue[0].doubts > 0 && len(queue[0].keys) > 1 {
+			if queue := n.keys[string(request.Key)]; len(queue) == 1 && queue[0].callsInDoubt > 0 && len(queue[0].keys) > 1 {
 				p.behind = queue[0]
 			} else {
 				p.key = string(request.Key)

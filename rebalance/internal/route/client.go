@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// attemptLimit is how long a read waits for its answer, and a write on a silent connection.
-	attemptLimit = 10 * time.Second
-	// defaultTimeout is long enough for a few attempts that each run into attemptLimit.
+	// attemptTimeout is how long a read waits for its answer, and a write on a silent connection.
+	attemptTimeout = 10 * time.Second
+	// defaultTimeout is long enough for a few attempts that each run into attemptTimeout.
 	defaultTimeout = 30 * time.Second
 	// maxKey is the maximum key length that KV engines accept, in bytes.
 	maxKey = 250
@@ -64,7 +64,7 @@ type Client struct {
 	// sessions are all that were created. Each is in shared, or belongs to a lane.
 	sessions []*session
 	shared   map[string]*session
-	nodes    map[string]*node
+	nodes    map[string]*nodeWrites
 	closed   bool
 	// crash is the panic that has ended the polling for maps, if any.
 	crash error
@@ -79,7 +79,7 @@ type Client struct {
 	closing chan struct{}
 	polling task.Group
 	// doubts has a goroutine for each call that is in doubt.
-	doubts task.Group
+	doubtWatchers task.Group
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
@@ -117,7 +117,7 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
-		shared: map[string]*session{}, nodes: map[string]*node{},
+		shared: map[string]*session{}, nodes: map[string]*nodeWrites{},
 		fetching: make(chan struct{}, 1), closing: make(chan struct{}),
 	}
 }
@@ -136,7 +136,7 @@ func (c *Client) Close() {
 		_ = session.Close() // never fails
 	}
 	c.polling.Wait()
-	c.doubts.Wait()
+	c.doubtWatchers.Wait()
 }
 
 // Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
@@ -218,7 +218,7 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	}
 	node, isSilent, err := c.connect(ctx, session, routed, addr)
 	if err == nil {
-		asking, cancel := context.WithTimeout(ctx, attemptLimit)
+		asking, cancel := context.WithTimeout(ctx, attemptTimeout)
 		defer cancel()
 		if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
 			return err
@@ -234,7 +234,7 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 // connect returns a session's connection, even if [Client.checkBucket] fails. isSilent means that
 // this check has timed out.
 func (c *Client) connect(ctx context.Context, session *session, routed *Map, addr string) (node *kv.Client, isSilent bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	if node, err = session.Client(ctx); err != nil || routed == nil {
 		return node, false, err
@@ -247,7 +247,7 @@ func (c *Client) connect(ctx context.Context, session *session, routed *Map, add
 // If a bucket was deleted and recreated, this may be the only sign that its keys now belong to
 // other vbuckets. The node is asked only once per connection, unless its bucket doesn't match.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
-	if known := session.checked.Load(); known != nil && known.node == node && known.bucket == routed.identity() {
+	if known := session.checked.Load(); known != nil && known.conn == node && known.bucket == routed.identity() {
 		return nil
 	}
 	if err := c.negotiate(ctx, node); err != nil {

@@ -20,17 +20,17 @@ type session struct {
 
 // untilSilent returns a context that times out once node has answered nothing for limit, counted
 // from now at the earliest.
-func untilSilent(ctx context.Context, node *kv.Client, limit time.Duration) (context.Context, context.CancelFunc) {
+func untilSilent(ctx context.Context, conn *kv.Client, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	watch := func() error {
 		for left := time.Duration(0); timing.Sleep(ctx, left); {
-			if left = limit - time.Since(node.LastAnswer()); left <= 0 {
+			if left = timeout - time.Since(conn.LastAnswer()); left <= 0 {
 				break
 			}
 		}
 		return context.DeadlineExceeded
 	}
-	timer := time.AfterFunc(limit, func() { cancel(task.Guard(nil, watch)) })
+	timer := time.AfterFunc(timeout, func() { cancel(task.Guard(nil, watch)) })
 	return timeoutContext{ctx}, func() {
 		timer.Stop()
 		cancel(nil)
@@ -51,7 +51,7 @@ func (c timeoutContext) Err() error {
 // checkedConnection records which bucket a connection is bound to. The bucket can't change, because
 // deleting a bucket closes its connections.
 type checkedConnection struct {
-	node   *kv.Client
+	conn   *kv.Client
 	bucket identity
 	// roundTrip is how long the map took.
 	roundTrip time.Duration
@@ -82,6 +82,6 @@ func (c *Client) closeIdleLanes() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.nodes {
-		n.closeIdle(idleLimit, 1)
+		n.closeIdle(idleTimeout, 1)
 	}
 }

@@ -23,7 +23,7 @@
 //
 //   - A's connection has ended. Not even a reset proves that A is gone: a proxy still delivers it,
 //     and a frozen engine executes what it has received, as does 7.6 behind a request that waits.
-//     So we only give up a connection with unanswered writes after [doubtLimit] of silence.
+//     So we only give up a connection with unanswered writes after [doubtTimeout] of silence.
 //   - The vbucket comes to A's node after B, while A is still on its way. Ruling that out would
 //     make every new active wait for the node that it replaces.
 //
@@ -36,6 +36,6 @@
 // While a durable write waits, the node refuses other connections' writes to its key. A batch
 // retries nothing, so it waits until no call that may be durable holds the key.
 //
-// turns.go decides who gets a key, and lanes.go who gets a connection. A wrong guess about
+// key_locks.go decides who gets a key, and lanes.go who gets a connection. A wrong guess about
 // durability can stall a connection, but can't reorder the client's writes.
 package route

@@ -29,8 +29,8 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 		return nil, false, nil
 	}
 	deadline, _ := ctx.Deadline()
-	timeout := min(fetchLimit, time.Until(deadline)/2).Round(time.Millisecond) // a silent seed must not use up the request's time
-	answers := c.survey(ctx, timeout, c.opts.Seeds, func(answer) {})
+	timeout := min(fetchTimeout, time.Until(deadline)/2).Round(time.Millisecond) // a silent seed must not use up the request's time
+	answers := c.survey(ctx, timeout, c.opts.Seeds, func(mapAnswer) {})
 	var first *Map
 	uuids, related := make([]string, len(answers)), true
 	for i, a := range answers {
@@ -48,7 +48,7 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 	for _, a := range answers {
 		c.adoptAnswer(a)
 	}
-	hopeless = !slices.ContainsFunc(answers, func(a answer) bool { return !isPermanent(a.err) })
+	hopeless = !slices.ContainsFunc(answers, func(a mapAnswer) bool { return !isPermanent(a.err) })
 	for _, a := range answers {
 		if IsBucketRefused(a.err) && !c.hasNewer(nil) {
 			if c.askListedNodes(ctx, timeout, a.addr) {
@@ -84,7 +84,7 @@ const surveyInterval = time.Second
 // In that case it asks all nodes, and switches to the new bucket if a majority of the map's nodes
 // have it, and none still has the old bucket.
 func (c *Client) resolveDispute(ctx context.Context) {
-	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchLimit {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchTimeout {
 		return // nodes would have too little time to answer, so leave it to the next poll
 	}
 	c.mu.Lock()
@@ -102,11 +102,11 @@ func (c *Client) resolveDispute(ctx context.Context) {
 	if c.newest != old || ctx.Err() != nil {
 		return
 	}
-	answers = slices.DeleteFunc(answers, func(a answer) bool { return a.err != nil || !slices.Contains(old.addrs, a.addr) })
-	if slices.ContainsFunc(answers, func(a answer) bool { return a.m.isRelated(old) }) {
+	answers = slices.DeleteFunc(answers, func(a mapAnswer) bool { return a.err != nil || !slices.Contains(old.addrs, a.addr) })
+	if slices.ContainsFunc(answers, func(a mapAnswer) bool { return a.m.isRelated(old) }) {
 		return
 	}
-	for _, votes := range groupBy(answers, func(a answer) string { return a.m.uuid }) {
+	for _, votes := range groupBy(answers, func(a mapAnswer) string { return a.m.uuid }) {
 		if 2*len(votes) > len(old.Addrs()) {
 			c.setMap(answers[votes[0]].m, answers[votes[0]].raw)
 		}

@@ -23,23 +23,26 @@ const (
 	PlainWrite
 	// DurableWrite is one request that may wait inside the engine. It has its lane to itself.
 	DurableWrite
-	// Write is a callback. It may send anything, need not report its errors, and may change its
+	// Callback is a callback. It may send anything, need not report its errors, and may change its
 	// connection's features.
-	Write
+	Callback
 	kinds
 )
 
+// Write is the former name of [Callback]. Only a test of package backup still uses it.
+const Write = Callback
+
 // maxLanes leaves room within 100 connections for the reads' one, and for [Client.nodeList].
-var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Write: 36}
+var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
 
 const (
 	// maxCalls limits a lane, and a turn. Together they stay below the number of abandoned calls at
 	// which package kv disconnects.
 	maxCalls = 2000
-	// stalledAfter is how long a busy lane may go without an answer before writes avoid it.
-	stalledAfter = 250 * time.Millisecond
-	// idleLimit is how long an unused lane stays connected.
-	idleLimit = time.Minute
+	// baseStallTimeout is how long a busy lane may go without an answer before writes avoid it.
+	baseStallTimeout = 250 * time.Millisecond
+	// idleTimeout is how long an unused lane stays connected.
+	idleTimeout = time.Minute
 )
 
 // group is shared by the calls that one fault may hold up together.
@@ -52,12 +55,12 @@ type group struct {
 // lane is a connection for writes.
 type lane struct {
 	*session
-	// stallsAfter replaces stalledAfter for plain writes. It doubles from lane to lane, because on
+	// stallTimeout replaces baseStallTimeout for plain writes. It doubles from lane to lane, because on
 	// a slow link they only slow each other.
-	stallsAfter time.Duration
-	group       group
+	stallTimeout time.Duration
+	group        group
 	// calls includes those that have returned unanswered, and doubts counts their keys.
-	calls, doubts int
+	calls, keysInDoubt int
 	// since is when the lane became busy or idle.
 	since time.Time
 	// took is how long the lane was busy before it last became idle.
@@ -80,16 +83,16 @@ func (l *lane) isSilent(period time.Duration) bool {
 	if time.Since(l.since) < period {
 		return false
 	}
-	if checked := l.checked.Load(); checked != nil && checked.node.Err() == nil {
-		return time.Since(checked.node.LastAnswer()) >= period
+	if checked := l.checked.Load(); checked != nil && checked.conn.Err() == nil {
+		return time.Since(checked.conn.LastAnswer()) >= period
 	}
-	return l.doubts > 0
+	return l.keysInDoubt > 0
 }
 
 // isUnused reports whether a lane's callbacks have been busy with something else for a while.
 func (l *lane) isUnused() bool {
 	checked := l.checked.Load()
-	return checked != nil && l.isSilent(stalledAfter) && checked.node.WaitingSince().IsZero()
+	return checked != nil && l.isSilent(baseStallTimeout) && checked.conn.WaitingSince().IsZero()
 }
 
 // isOverdue reports whether an answer is taking much longer than the link explains, and much longer
@@ -99,8 +102,8 @@ func (l *lane) isOverdue(usual time.Duration) bool {
 	if checked == nil {
 		return false
 	}
-	since := checked.node.WaitingSince()
-	return !since.IsZero() && time.Since(since) >= max(stalledAfter, 4*checked.roundTrip, 4*usual)
+	since := checked.conn.WaitingSince()
+	return !since.IsZero() && time.Since(since) >= max(baseStallTimeout, 4*checked.roundTrip, 4*usual)
 }
 
 // takesMore reports whether a busy lane may get another call.
@@ -108,22 +111,22 @@ func (l *lane) takesMore() bool {
 	switch {
 	case l.group.kind == DurableWrite, l.calls >= maxCalls:
 		return false
-	case l.group.kind == Write: // its callbacks may be busy with something else
-		return l.doubts == 0 || !l.isSilent(stalledAfter)
+	case l.group.kind == Callback: // its callbacks may be busy with something else
+		return l.keysInDoubt == 0 || !l.isSilent(baseStallTimeout)
 	}
-	return !l.isSilent(l.stallsAfter)
+	return !l.isSilent(l.stallTimeout)
 }
 
 // load ranks silent lanes last. A callback in such a lane may be waiting for a dead replica.
 func (l *lane) load() int {
-	if l.isSilent(stalledAfter) {
+	if l.isSilent(baseStallTimeout) {
 		return maxCalls + l.calls
 	}
 	return l.calls
 }
 
 // choose returns the lane for a call, or nil if it has to wait.
-func (n *node) choose(w *call) *lane {
+func (n *nodeWrites) choose(w *call) *lane {
 	pool := n.lanes[w.kind]
 	if w.kind == PlainWrite && w.isBatch {
 		pool = pool[1:] // a batch may be large, so it leaves the first lane to single writes
@@ -150,7 +153,7 @@ func (n *node) choose(w *call) *lane {
 
 // maybeLost reports whether l has been idle since before another lane fell silent. A firewall may
 // have dropped both, and a login costs less than a write in doubt.
-func (n *node) maybeLost(l *lane, kind Kind) bool {
+func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	if l.calls > 0 {
 		return false
 	}
@@ -163,11 +166,11 @@ func (n *node) maybeLost(l *lane, kind Kind) bool {
 // usualWait returns how long a write of this kind may take on a healthy connection, judging by the
 // lanes that were used recently. A durable write waits for replicas and disks, and so may a
 // callback. A plain write waits for neither.
-func (n *node) usualWait(kind Kind) (longest time.Duration) {
+func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	if kind == PlainWrite {
 		return 0
 	}
-	recently := time.Now().Add(-idleLimit)
+	recently := time.Now().Add(-idleTimeout)
 	for _, l := range n.lanes[kind] {
 		if l.since.After(recently) {
 			longest = max(longest, l.took)
@@ -178,7 +181,7 @@ func (n *node) usualWait(kind Kind) (longest time.Duration) {
 
 // closeIdle disconnects the lanes that have been idle for period, except for the first keep of each
 // kind.
-func (n *node) closeIdle(period time.Duration, keep int) {
+func (n *nodeWrites) closeIdle(period time.Duration, keep int) {
 	for _, pool := range n.lanes[PlainWrite:] {
 		for _, l := range pool[keep:] {
 			if l.calls == 0 && time.Since(l.since) >= period {

@@ -33,8 +33,8 @@ type Map struct {
 	chains [][]int
 	// forward are the chains that a rebalance is moving to; nil if none runs.
 	forward [][]int
-	// outside means that addrs are the external ones.
-	outside bool
+	// isExternal means that addrs are the external ones.
+	isExternal bool
 	// replaced is closed when the client has a newer map.
 	replaced chan struct{}
 }
@@ -84,8 +84,8 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	m.TombstoneEdit = doc.TombstoneEdit
 	m.ephemeral = doc.Type == "ephemeral"
 	m.minDurability = doc.MinDurability
-	m.addrs, m.outside = o.addrs(&doc, from, before)
-	m.Manager = o.manager(&doc, m.outside)
+	m.addrs, m.isExternal = o.addrs(&doc, from, before)
+	m.Manager = o.manager(&doc, m.isExternal)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
 			for _, at := range chain {
@@ -102,8 +102,8 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 // addrs lists the nodes' addresses. It uses the external addresses if one of the seeds is an
 // external address, or if none of the seeds appears as an internal address in the first map. The
 // choice is remembered, because the seed nodes may leave the cluster.
-func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, outside bool) {
-	outside = before != nil && before.outside
+func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, isExternal bool) {
+	isExternal = before != nil && before.isExternal
 	service := "kv"
 	if o.TLS != nil {
 		service = "kvSSL"
@@ -124,17 +124,17 @@ func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []s
 		inner := join(node.Hostname, node.Services[service])
 		outer := join(cmp.Or(other.Hostname, node.Hostname), cmp.Or(other.Ports[service], node.Services[service]))
 		own, external = append(own, inner), append(external, outer)
-		outside = outside || (outer != inner && slices.Contains(o.Seeds, outer))
+		isExternal = isExternal || (outer != inner && slices.Contains(o.Seeds, outer))
 	}
-	inside := slices.ContainsFunc(o.Seeds, func(seed string) bool { return slices.Contains(own, seed) })
-	if outside || (before == nil && !inside && !slices.Equal(own, external)) {
+	hasInternalSeed := slices.ContainsFunc(o.Seeds, func(seed string) bool { return slices.Contains(own, seed) })
+	if isExternal || (before == nil && !hasInternalSeed && !slices.Equal(own, external)) {
 		return external, true
 	}
 	return own, false
 }
 
 // manager returns the address of the entry whose only service is the management port, or "".
-func (o *Options) manager(doc *clusterConfig, outside bool) string {
+func (o *Options) manager(doc *clusterConfig, isExternal bool) string {
 	service := "mgmt"
 	if o.TLS != nil {
 		service = "mgmtSSL"
@@ -144,7 +144,7 @@ func (o *Options) manager(doc *clusterConfig, outside bool) string {
 		if len(node.Services) != 1 || port == 0 {
 			continue
 		}
-		if other := node.Alternate.External; outside {
+		if other := node.Alternate.External; isExternal {
 			host, port = cmp.Or(other.Hostname, host), cmp.Or(other.Ports[service], port)
 		}
 		return net.JoinHostPort(host, strconv.Itoa(port))

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// fetchLimit is how long to wait for a node's map before asking another node. The connection
+	// fetchTimeout is how long to wait for a node's map before asking another node. The connection
 	// attempt to the first node continues in the background.
-	fetchLimit = 2 * time.Second
+	fetchTimeout = 2 * time.Second
 	// pollInterval is the same as in Couchbase's SDKs.
 	pollInterval = 2500 * time.Millisecond
 )
@@ -103,7 +103,7 @@ func (c *Client) anyNode(m *Map) string {
 // refresh asks a node for its map, and reports whether there is now a newer one than old. If not,
 // the caller tries again anyway. It doesn't ask if another goroutine has fetched one meanwhile.
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
-	asking, cancel := context.WithTimeout(ctx, fetchLimit)
+	asking, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	_ = c.Attempt(asking, nil, addr, func(ctx context.Context, node *kv.Client) error {
 		select {
@@ -201,14 +201,14 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 
 // ask fetches the maps of the nodes at addrs concurrently, and returns the answers. It ignores
 // nodes that don't answer.
-func (c *Client) ask(ctx context.Context, addrs []string) []answer {
-	return c.survey(ctx, fetchLimit, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
+func (c *Client) ask(ctx context.Context, addrs []string) []mapAnswer {
+	return c.survey(ctx, fetchTimeout, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
 }
 
-func (c *Client) adoptAnswer(a answer) { _ = c.adopt(a.raw, a.addr) } // only fails if a.err is set
+func (c *Client) adoptAnswer(a mapAnswer) { _ = c.adopt(a.raw, a.addr) } // only fails if a.err is set
 
 // answer holds a node's map, or the error from fetching it.
-type answer struct {
+type mapAnswer struct {
 	addr string
 	raw  []byte
 	m    *Map
@@ -217,8 +217,8 @@ type answer struct {
 
 // survey asks the nodes at addrs for their maps concurrently. It calls arrived as soon as each
 // answer comes in, possibly from several goroutines at once.
-func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string, arrived func(answer)) []answer {
-	answers := make([]answer, len(addrs))
+func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string, arrived func(mapAnswer)) []mapAnswer {
+	answers := make([]mapAnswer, len(addrs))
 	c.mu.Lock()
 	before, known := c.newest, c.raw
 	c.mu.Unlock()
@@ -228,7 +228,7 @@ func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []stri
 			ctx, cancel := context.WithTimeoutCause(ctx, timeout,
 				fmt.Errorf("%s has not answered within %v: %w", addr, timeout, context.DeadlineExceeded))
 			defer cancel()
-			a := answer{addr: addr}
+			a := mapAnswer{addr: addr}
 			a.err = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) (err error) {
 				a.raw, err = node.ClusterConfig(ctx)
 				return err

@@ -32,7 +32,7 @@ func (c *Client) askListedNodes(ctx context.Context, timeout time.Duration, seed
 	addrs, _ := c.opts.addrs(&list, seed, nil)
 	addrs = slices.DeleteFunc(addrs, func(addr string) bool { return addr == "" })
 	answers := c.survey(ctx, timeout, addrs, c.adoptAnswer)
-	return !list.Partial && len(answers) > 0 && !slices.ContainsFunc(answers, func(a answer) bool { return !isPermanent(a.err) })
+	return !list.Partial && len(answers) > 0 && !slices.ContainsFunc(answers, func(a mapAnswer) bool { return !isPermanent(a.err) })
 }
 
 // nodeList returns the configuration that the node at addr serves to clients that haven't selected

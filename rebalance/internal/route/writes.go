@@ -11,11 +11,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// This file sends writes when turns.go admits them, and watches those that return unanswered.
+// This file sends writes when key_locks.go admits them, and watches those that return unanswered.
 
-// doubtLimit is how long a connection with writes in doubt may be silent before it is closed. By
+// doubtTimeout is how long a connection with writes in doubt may be silent before it is closed. By
 // default, an engine answers even a durable write within 30 s.
-const doubtLimit = time.Minute
+const doubtTimeout = time.Minute
 
 // errBusyKey means that nothing was sent, because a call with several keys has to wait for some.
 var errBusyKey = errors.New("a key is busy")
@@ -44,35 +44,35 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	}
 	w.isNested = ctx.Value(inCallback{}) != nil
 	w.deadline, _ = ctx.Deadline()
-	n, t, err := c.enter(w)
+	n, lock, err := c.enqueue(w)
 	if err != nil {
 		return err
 	}
 	var conn *kv.Client
-	defer func() { c.leave(n, t, conn) }()
-	if t, err = c.await(ctx, w, n, t); err != nil {
+	defer func() { c.endCall(n, lock, conn) }()
+	if lock, err = c.await(ctx, w, n, lock); err != nil {
 		return err
 	}
-	if conn, _, err = c.connect(ctx, t.lane.session, w.routed, w.addr); err != nil {
+	if conn, _, err = c.connect(ctx, lock.lane.session, w.routed, w.addr); err != nil {
 		return err
 	}
-	if w.kind == Write {
+	if w.kind == Callback {
 		conn.HoldBack(w.routed.firstDurable)
 		ctx = context.WithValue(ctx, inCallback{}, true)
 	}
-	ctx, cancel := untilSilent(ctx, conn, attemptLimit)
+	ctx, cancel := untilSilent(ctx, conn, attemptTimeout)
 	defer cancel()
 	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
-	if w.kind != Write {
+	if w.kind != Callback {
 		conn = nil
 	}
 	return err
 }
 
-// enter returns what the caller must pass to [Client.leave].
-func (c *Client) enter(w *call) (*node, *turn, error) {
+// enter returns what the caller must pass to [Client.endCall].
+func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -80,43 +80,43 @@ func (c *Client) enter(w *call) (*node, *turn, error) {
 	}
 	n := c.nodes[w.addr]
 	if n == nil {
-		n = &node{keys: map[string][]*turn{}, waiting: map[group][]*turn{}}
+		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		endpoint.SendTimeout = math.MaxInt64 // only doubtLimit may end a lane
+		endpoint.SendTimeout = math.MaxInt64 // only doubtTimeout may end a lane
 		for kind, count := range maxLanes {
 			for i := range count {
-				n.lanes[kind] = append(n.lanes[kind], &lane{session: c.newSession(endpoint), stallsAfter: stalledAfter << min(i, 5)})
+				n.lanes[kind] = append(n.lanes[kind], &lane{session: c.newSession(endpoint), stallTimeout: baseStallTimeout << min(i, 5)})
 			}
 		}
 		c.nodes[w.addr] = n
 	}
-	if t := n.enter(w); t != nil {
-		return n, t, nil
+	if lock := n.enqueue(w); lock != nil {
+		return n, lock, nil
 	}
 	return nil, nil, errBusyKey
 }
 
 // await returns the turn of w, which is admitted unless there is an error. Until then w gets no
 // NOT_MY_VBUCKET, so only a poll can reveal that its vbucket has moved.
-func (c *Client) await(ctx context.Context, w *call, n *node, t *turn) (*turn, error) {
+func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLock) (*keyLock, error) {
 	select {
-	case <-t.admitted:
-		return t, nil
+	case <-lock.granted:
+		return lock, nil
 	default:
 	}
-	for patience := stalledAfter; ; patience *= 2 {
+	for interval := baseStallTimeout; ; interval *= 2 {
 		select {
-		case <-t.admitted:
-			return t, nil
+		case <-lock.granted:
+			return lock, nil
 		case <-w.routed.replaced:
-			return t, errNewMap
+			return lock, errNewMap
 		case <-c.closing:
-			return t, ErrClosed
+			return lock, ErrClosed
 		case <-ctx.Done():
-			return t, fmt.Errorf("%s has yet to answer an earlier write", w.addr)
-		case <-time.After(patience):
+			return lock, fmt.Errorf("%s has yet to answer an earlier write", w.addr)
+		case <-time.After(interval):
 			c.mu.Lock()
-			t = n.overtake(w, t)
+			lock = n.overtake(w, lock)
 			c.mu.Unlock()
 		}
 	}
@@ -124,24 +124,24 @@ func (c *Client) await(ctx context.Context, w *call, n *node, t *turn) (*turn, e
 
 // leave ends a call. conn is nil unless some of its requests may be unanswered. If there are such
 // requests on conn, the call stays in its turn until they are settled.
-func (c *Client) leave(n *node, t *turn, conn *kv.Client) {
+func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch { // idle lanes may be broken too, and each would cost another write
 	case conn == nil:
 	case conn.Err() != nil:
 		n.closeIdle(0, 0)
-	case t.lane.isSilent(attemptLimit):
-		n.closeIdle(attemptLimit, 0)
+	case lock.lane.isSilent(attemptTimeout):
+		n.closeIdle(attemptTimeout, 0)
 	}
 	if conn == nil || conn.Abandoned() == 0 || c.closed {
-		n.leave(t)
+		n.release(lock)
 		return
 	}
-	t.doubts, t.lane.doubts = t.doubts+1, t.lane.doubts+len(t.keys)
+	lock.callsInDoubt, lock.lane.keysInDoubt = lock.callsInDoubt+1, lock.lane.keysInDoubt+len(lock.keys)
 	settled := conn.Settled()
-	c.doubts.Start(func() error {
-		ctx, cancel := untilSilent(context.Background(), conn, doubtLimit)
+	c.doubtWatchers.Start(func() error {
+		ctx, cancel := untilSilent(context.Background(), conn, doubtTimeout)
 		defer cancel()
 		select {
 		case <-settled:
@@ -149,24 +149,24 @@ func (c *Client) leave(n *node, t *turn, conn *kv.Client) {
 		}
 		return ctx.Err()
 	}, func(err error) {
-		if writes, givesUp := c.settle(n, t, conn, err != nil); givesUp {
+		if writes, givesUp := c.settle(n, lock, conn, err != nil); givesUp {
 			log := task.GuardLog(c.opts.Log)
-			log.Warn("kv_connection_given_up", "node", t.addr, "bucket", c.opts.Bucket, "writes_in_doubt", writes, "err", err)
+			log.Warn("kv_connection_given_up", "node", lock.addr, "bucket", c.opts.Bucket, "writes_in_doubt", writes, "err", err)
 		}
 	})
 }
 
 // settle ends a call's doubt. It returns how many writes the lane had in doubt before.
-func (c *Client) settle(n *node, t *turn, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
+func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if writes, givesUp = t.lane.doubts, isSilent && conn.Err() == nil; givesUp {
+	if writes, givesUp = lock.lane.keysInDoubt, isSilent && conn.Err() == nil; givesUp {
 		_ = conn.Close() // never fails
 	}
 	if conn.Err() != nil {
 		n.closeIdle(0, 0)
 	}
-	t.doubts, t.lane.doubts = t.doubts-1, t.lane.doubts-len(t.keys)
-	n.leave(t)
+	lock.callsInDoubt, lock.lane.keysInDoubt = lock.callsInDoubt-1, lock.lane.keysInDoubt-len(lock.keys)
+	n.release(lock)
 	return writes, givesUp
 }

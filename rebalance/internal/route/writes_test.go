@@ -42,13 +42,13 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 	require.Panics(t, func() {
 		_ = n.client.Follow(t.Context(), "k", DurableWrite, func(context.Context, *kv.Client, uint16) error { panic("callback") })
 	})
-	n.client.doubts.Wait()
+	n.client.doubtWatchers.Wait()
 	all := n.client.nodes[n.node.Addr()]
 	assert.Empty(t, all.keys)
 	assert.Empty(t, slices.Concat(slices.Collect(maps.Values(all.waiting))...))
 	for _, l := range slices.Concat(all.lanes[:]...) {
 		assert.Zero(t, l.calls)
-		assert.Zero(t, l.doubts)
+		assert.Zero(t, l.keysInDoubt)
 	}
 }
 
@@ -85,12 +85,12 @@ func TestAPanicInSetLingerOnlyEndsTheConnection(t *testing.T) {
 }
 
 // newNode returns a node whose lanes never connect.
-func newNode(t *testing.T) *node {
+func newNode(t *testing.T) *nodeWrites {
 	c := New(Options{})
 	t.Cleanup(c.Close)
-	n, first, err := c.enter(&call{group: group{kind: PlainWrite}})
+	n, first, err := c.enqueue(&call{group: group{kind: PlainWrite}})
 	require.NoError(t, err)
-	n.leave(first)
+	n.release(first)
 	return n
 }
 
@@ -100,55 +100,55 @@ func TestDeadReplicasLeaveLanesForOthers(t *testing.T) {
 	for replica := range 6 {
 		g := group{DurableWrite, [2]string{fmt.Sprint(replica)}}
 		for range 100 {
-			n.enter(&call{group: g})
+			n.enqueue(&call{group: g})
 		}
 		taken = append(taken, 100-len(n.waiting[g]))
 	}
 	assert.Equal(t, []int{24, 12, 6, 3, 2, 1}, taken)
 }
 
-func TestOnlyTheNextTurnOfAKeyIsWoken(t *testing.T) {
+func TestOnlyTheNextLockOfAKeyIsWoken(t *testing.T) {
 	n := newNode(t)
-	var turns []*turn
+	var locks []*keyLock
 	for _, kind := range []Kind{DurableWrite, PlainWrite, PlainWrite, DurableWrite, DurableWrite} {
-		turns = append(turns, n.enter(&call{group: group{kind: kind}, keys: []string{"k"}}))
+		locks = append(locks, n.enqueue(&call{group: group{kind: kind}, keys: []string{"k"}}))
 	}
-	assert.Same(t, turns[1], turns[2], "plain writes share a turn")
-	for i, current := range turns {
-		n.leave(n.enter(&call{group: group{kind: DurableWrite}, keys: []string{"other"}}))
-		for _, later := range turns[i:] {
+	assert.Same(t, locks[1], locks[2], "plain writes share a lock")
+	for i, current := range locks {
+		n.release(n.enqueue(&call{group: group{kind: DurableWrite}, keys: []string{"other"}}))
+		for _, later := range locks[i:] {
 			assert.Equal(t, later == current, later.phase == writing)
 		}
-		n.leave(current)
+		n.release(current)
 	}
 }
 
-func TestATurnThatWasPassedWaitsForThePlainWrite(t *testing.T) {
+func TestALockThatWasOvertakenWaitsForThePlainWrite(t *testing.T) {
 	n := newNode(t)
-	var busy []*turn
+	var busy []*keyLock
 	for range maxLanes[DurableWrite] / 2 {
-		busy = append(busy, n.enter(&call{group: group{kind: DurableWrite}}))
+		busy = append(busy, n.enqueue(&call{group: group{kind: DurableWrite}}))
 	}
-	durable := n.enter(&call{group: group{kind: DurableWrite}, keys: []string{"k"}})
-	batch := n.enter(&call{group: group{kind: PlainWrite}, keys: []string{"k"}, isBatch: true})
+	durable := n.enqueue(&call{group: group{kind: DurableWrite}, keys: []string{"k"}})
+	batch := n.enqueue(&call{group: group{kind: PlainWrite}, keys: []string{"k"}, isBatch: true})
 	assert.Equal(t, writing, batch.phase)
-	n.leave(busy[0])
-	assert.Equal(t, passed, durable.phase)
-	later := n.enter(&call{group: group{kind: PlainWrite}, keys: []string{"k"}})
-	n.leave(batch)
+	n.release(busy[0])
+	assert.Equal(t, overtaken, durable.phase)
+	later := n.enqueue(&call{group: group{kind: PlainWrite}, keys: []string{"k"}})
+	n.release(batch)
 	assert.Equal(t, writing, durable.phase)
 	assert.Equal(t, awaitingKeys, later.phase, "the durable write doesn't starve")
 }
 
 func TestOnlyRunningCallbacksArePassed(t *testing.T) {
-	waiting := &turn{call: &call{group: group{kind: Write}}}
-	running := &turn{call: waiting.call, phase: writing, lane: &lane{session: new(session)}}
-	inDoubt := &turn{call: running.call, phase: writing, doubts: 1}
+	waiting := &keyLock{call: &call{group: group{kind: Callback}}}
+	running := &keyLock{call: waiting.call, phase: writing, lane: &lane{session: new(session)}}
+	inDoubt := &keyLock{call: running.call, phase: writing, callsInDoubt: 1}
 	for _, w := range []*call{{group: group{kind: PlainWrite}}, {group: group{kind: DurableWrite}, isNested: true}} {
-		assert.Equal(t, 0, w.position([]*turn{running, waiting}))
-		assert.Equal(t, 1, w.position([]*turn{inDoubt, running}))
-		assert.Equal(t, 2, w.position([]*turn{running, inDoubt}))
+		assert.Equal(t, 0, w.placeIn([]*keyLock{running, waiting}))
+		assert.Equal(t, 1, w.placeIn([]*keyLock{inDoubt, running}))
+		assert.Equal(t, 2, w.placeIn([]*keyLock{running, inDoubt}))
 	}
 	batch := &call{group: group{kind: PlainWrite}, isBatch: true}
-	assert.Equal(t, 1, batch.position([]*turn{running}))
+	assert.Equal(t, 1, batch.placeIn([]*keyLock{running}))
 }
