@@ -5,56 +5,79 @@ import (
 	"time"
 )
 
-// This file keeps writes in order, by the rule in the package's documentation.
+// This file decides when a call may write its keys, and so keeps writes in the order that the
+// package's documentation promises. Each key has a queue of locks. A lock waits until it is first
+// in that queue, and then for a lane. Only then are its calls sent.
 
-// node has the writes to one node. The client's mutex guards it, and its turns and lanes.
+// nodeWrites is the state of the client's writes to one node. The client's mutex guards it, and
+// all its locks and lanes.
 type nodeWrites struct {
+	// lanes has a fixed number of lanes for each kind of writes, and none for reads.
 	lanes [kinds][]*lane
-	// keys has the queue of each key that is in use.
+	// keys has the queue of locks for each key that is in use. A lock stays in the queues of all
+	// its keys until its last call is released. No queue is empty, and the first lock of a queue is
+	// never in the phase awaitingKeys.
 	keys map[string][]*keyLock
-	// waiting are the turns that await a lane.
+	// waiting has the locks in the phase awaitingLane, by group, in the order in which they will
+	// get their lanes.
 	waiting map[group][]*keyLock
 }
 
-// turn is the right to write some keys on one lane. Later calls to the same key may join the one
-// that has created it.
+// keyLock is the right to write some keys on one lane, or the request for that right. Several calls
+// to the same key may share a lock: they all use its lane, so the node executes them in order.
 type keyLock struct {
+	// call is the call that created the lock. Those that share it have the same key and kind.
 	*call
+	// phase only moves forward.
 	phase phase
-	lane  *lane
-	// calls includes those that have returned unanswered, which doubts counts too.
-	calls, callsInDoubt int
-	// admitted is closed when the phase becomes writing.
+	// lane is nil until the phase awaitingLane has ended. After that it never changes.
+	lane *lane
+	// calls counts the calls that hold the lock or wait for it. That includes calls that have
+	// returned while their writes are in doubt. When it drops to 0, the lock leaves its queues.
+	calls int
+	// callsInDoubt counts those of calls that have returned without an answer. No other lock passes
+	// this one while it is above 0, because a later write could then be overwritten.
+	callsInDoubt int
+	// granted is closed when the phase becomes writing.
 	granted chan struct{}
 }
 
+// phase says what a lock is waiting for. Nothing has been sent in any phase but writing.
 type phase uint8
 
 const (
-	// awaitingKeys lasts until the turn is first in the queues of its keys.
+	// awaitingKeys means that another lock is ahead in the key's queue. A lock with several keys
+	// never waits in this phase: it is only created if all its keys are free.
 	awaitingKeys phase = iota
+	// awaitingLane means that the lock has reached the front of its queues, but has no lane yet.
 	awaitingLane
-	// passed means that the turn has its lane, but plain writes have gone ahead meanwhile.
+	// overtaken means that the lock has its lane, but that plain writes passed it while it waited
+	// for that lane. It now waits for them to finish. No further write may pass it.
 	overtaken
+	// writing means that the lock is granted, and that its calls may send their requests.
 	writing
 )
 
+// isBusy reports whether any call holds key or waits for it.
 func (n *nodeWrites) isBusy(key string) bool { return len(n.keys[key]) > 0 }
 
-// enter returns the turn of w. That is nil if w has several keys, and would have to wait for some.
+// isFirst reports whether no other lock is ahead of this one. Only a lock with one key can be
+// passed, so the others are always first.
+func (n *nodeWrites) isFirst(lock *keyLock) bool {
+	return len(lock.keys) != 1 || n.keys[lock.keys[0]][0] == lock
+}
+
+// enqueue returns the lock that w must wait for, which may be granted already. It returns nil if w
+// has several keys and one of them is busy. The caller then splits its batch, so that the free keys
+// don't wait for the busy one.
 func (n *nodeWrites) enqueue(w *call) *keyLock {
 	at := 0
 	if len(w.keys) == 1 {
 		queue := n.keys[w.keys[0]]
 		at = w.placeIn(queue)
-		for _, lock := range slices.Backward(queue[:at]) { // calls that are still unsent need no order
-			if lock.canBeSharedBy(w, at == 1) {
-				lock.addCalls(1)
-				return lock
-			}
-			if lock.phase != awaitingKeys {
-				break
-			}
+		if shared := w.lockToShare(queue[:at]); shared != nil {
+			shared.addCalls(1)
+			return shared
 		}
 	} else if slices.ContainsFunc(w.keys, n.isBusy) {
 		return nil
@@ -69,19 +92,14 @@ func (n *nodeWrites) enqueue(w *call) *keyLock {
 	return lock
 }
 
-// position is the end of a key's queue, unless w may pass some turns:
-//
-//   - Plain writes pass those that await a lane, perhaps because of a dead replica.
-//   - A nested call passes running callbacks, or it would wait for its own caller. So does a single
-//     plain write, which is retried if they get it refused.
-//   - Any call passes callbacks that have stopped using their lane, because one of them may have
-//     made it with another context.
+// placeIn returns the index at which w belongs in its key's queue. That is the end of the queue,
+// unless w may pass some locks. It then goes ahead of the earliest of those, but never ahead of a
+// granted lock that it may not pass.
 func (w *call) placeIn(queue []*keyLock) int {
-	at, passesCallbacks := len(queue), w.isNested || (w.kind == PlainWrite && !w.isBatch)
+	at := len(queue)
 	for i, lock := range slices.Backward(queue) {
 		switch {
-		case lock.phase == awaitingLane && lock.kind != PlainWrite && w.kind == PlainWrite,
-			lock.phase == writing && lock.kind == Callback && lock.callsInDoubt == 0 && (passesCallbacks || lock.lane.isUnused()):
+		case w.mayPassLockWithoutLane(lock), w.mayPassCallback(lock):
 			at = i
 		case lock.phase == writing:
 			return at
@@ -90,31 +108,82 @@ func (w *call) placeIn(queue []*keyLock) int {
 	return at
 }
 
-// overtake returns an earlier turn for w if it may now pass some that it waits for, or else lock.
+// mayPassLockWithoutLane reports whether w is a plain write, and lock is of another kind and waits
+// for a lane. A dead replica can keep those lanes busy for long, and plain writes need no replica.
+func (w *call) mayPassLockWithoutLane(lock *keyLock) bool {
+	return w.kind == PlainWrite && lock.kind != PlainWrite && lock.phase == awaitingLane
+}
+
+// mayPassCallback reports whether lock belongs to running callbacks that w need not wait for. None
+// of them has returned unanswered, so they all overlap with w, and the order doesn't matter for
+// correctness. w passes them in three cases:
+//
+//   - A callback has made the call w. If w waited, it could wait for its own caller for ever.
+//   - w is a single plain write. If the node refuses it because of a callback's durable write, it
+//     is simply retried.
+//   - The callbacks have stopped using their lane. One of them may be waiting for w, having made
+//     the call with another context, so that w doesn't look nested.
+func (w *call) mayPassCallback(lock *keyLock) bool {
+	isRunningCallback := lock.kind == Callback && lock.phase == writing && lock.callsInDoubt == 0
+	isSinglePlainWrite := w.kind == PlainWrite && !w.isBatch
+	return isRunningCallback && (w.isNested || isSinglePlainWrite || lock.lane.isUnused())
+}
+
+// lockToShare returns one of the locks ahead of w that w can join, or nil. Searching from the back,
+// it skips locks that still await the key: their calls are unsent, so w needs no order with them.
+func (w *call) lockToShare(ahead []*keyLock) *keyLock {
+	for _, lock := range slices.Backward(ahead) {
+		if lock.canBeSharedBy(w, len(ahead) == 1) {
+			return lock
+		}
+		if lock.phase != awaitingKeys {
+			break
+		}
+	}
+	return nil
+}
+
+// canBeSharedBy reports whether w, a call with one key, may join the lock. A durable write shares
+// nothing, because nothing may be sent behind it.
+//
+// isAlone means that no other lock is ahead of w. A lock that has its lane is only shared then, or
+// a steady stream of calls could keep it from ever passing the key on.
+func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
+	isCompatible := lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1
+	if !isCompatible || lock.calls >= maxCalls {
+		return false
+	}
+	if lock.lane == nil {
+		return true
+	}
+	return isAlone && lock.lane.takesMore()
+}
+
+// overtake moves w forward if it may now pass a lock that it is waiting for, such as that of a
+// callback that has stopped using its lane. It returns the lock that w must wait for from now on.
 func (n *nodeWrites) overtake(w *call, lock *keyLock) *keyLock {
 	if lock.phase != awaitingKeys {
 		return lock
 	}
 	queue := n.keys[w.keys[0]]
-	if ahead := queue[:slices.Index(queue, lock)]; w.placeIn(ahead) == len(ahead) {
+	ahead := queue[:slices.Index(queue, lock)]
+	if passesNone := w.placeIn(ahead) == len(ahead); passesNone {
 		return lock
 	}
 	n.release(lock)
 	return n.enqueue(w)
 }
 
-func (lock *keyLock) canBeSharedBy(w *call, isFirst bool) bool {
-	return lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1 && lock.calls < maxCalls &&
-		(lock.lane == nil || (isFirst && lock.lane.takesMore()))
-}
-
+// addCalls adds count, which may be negative, to the calls of the lock and of its lane.
 func (lock *keyLock) addCalls(count int) {
-	if lock.calls += count; lock.lane != nil {
+	lock.calls += count
+	if lock.lane != nil {
 		lock.lane.addCalls(count)
 	}
 }
 
-// advance moves a turn on that has become first in its queues.
+// advance is called for a lock that is first in its queues. If the lock was waiting for that, it
+// moves on to its next phase.
 func (n *nodeWrites) advance(lock *keyLock) {
 	switch lock.phase {
 	case awaitingKeys:
@@ -122,44 +191,57 @@ func (n *nodeWrites) advance(lock *keyLock) {
 		n.waiting[lock.group] = append(n.waiting[lock.group], lock)
 		n.assignLanes(lock.group)
 	case overtaken:
-		lock.phase = writing
-		close(lock.granted)
+		lock.grant()
 	}
 }
 
+// grant lets the lock's calls send their requests.
+func (lock *keyLock) grant() {
+	lock.phase = writing
+	close(lock.granted)
+}
+
+// assignLanes gives lanes to the waiting locks of a group, in order, until none is left for them.
 func (n *nodeWrites) assignLanes(g group) {
 	for len(n.waiting[g]) > 0 {
 		lock := n.waiting[g][0]
-		if lock.lane = n.choose(lock.call); lock.lane == nil {
+		chosen := n.choose(lock.call)
+		if chosen == nil {
 			return
 		}
 		n.waiting[g] = n.waiting[g][1:]
-		if n.maybeLost(lock.lane, lock.kind) {
-			lock.lane.Reset()
+		if n.maybeLost(chosen, lock.kind) {
+			chosen.Reset()
 		}
-		lock.lane.group = g
-		lock.lane.addCalls(lock.calls)
-		if lock.phase = overtaken; len(lock.keys) != 1 || n.keys[lock.keys[0]][0] == lock {
-			n.advance(lock)
+		chosen.group = g
+		chosen.addCalls(lock.calls)
+		lock.lane = chosen
+		if n.isFirst(lock) {
+			lock.grant()
+		} else {
+			lock.phase = overtaken
 		}
 	}
 }
 
-// leave takes a call out of its turn. The last one passes the keys and the lane on.
+// release takes one call out of its lock, whether or not the lock was granted. After the last call,
+// it passes the keys and the lane on to the locks that wait for them.
 func (n *nodeWrites) release(lock *keyLock) {
-	if lock.addCalls(-1); lock.calls > 0 {
+	lock.addCalls(-1)
+	if lock.calls > 0 {
 		return
 	}
-	isIt := func(other *keyLock) bool { return other == lock }
+	isReleased := func(other *keyLock) bool { return other == lock }
 	if lock.phase == awaitingLane {
-		n.waiting[lock.group] = slices.DeleteFunc(n.waiting[lock.group], isIt)
+		n.waiting[lock.group] = slices.DeleteFunc(n.waiting[lock.group], isReleased)
 	}
 	for _, key := range lock.keys {
-		if n.keys[key] = slices.DeleteFunc(n.keys[key], isIt); !n.isBusy(key) {
-			delete(n.keys, key)
-		} else {
+		n.keys[key] = slices.DeleteFunc(n.keys[key], isReleased)
+		if n.isBusy(key) {
 			lock.passOverLateWrites(n.keys[key], awaitingKeys)
 			n.advance(n.keys[key][0])
+		} else {
+			delete(n.keys, key)
 		}
 	}
 	lock.passOverLateWrites(n.waiting[lock.group], awaitingLane)
@@ -170,12 +252,15 @@ func (n *nodeWrites) release(lock *keyLock) {
 	}
 }
 
-// passOverLateWrites reorders a queue in which turns have waited for lock, in the given phase. If it
-// begins with durable writes that have too little time left, judging by how long lock took, the next
-// turn goes ahead of them. Otherwise, in a long queue, each write would be sent just before its
-// deadline, and nearly all would time out. These calls are all unsent, so they need no order.
+// passOverLateWrites reorders a queue that has waited for the lock, if the lock's durable write has
+// just finished. waiting is the phase in which locks wait in that queue.
+//
+// A durable write is late if it has less time left than twice what the finished one took. If the
+// queue begins with late writes, the first lock behind them goes to the front. Otherwise, in a long
+// queue, each write would be sent just before its deadline, and nearly all would time out. All
+// these calls are unsent, so they need no order.
 func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
-	if lock.kind != DurableWrite || lock.phase != writing {
+	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return
 	}
 	needed := time.Now().Add(2 * lock.lane.took)

@@ -60,7 +60,8 @@ type lane struct {
 	stallTimeout time.Duration
 	group        group
 	// calls includes those that have returned unanswered, and doubts counts their keys.
-	calls, keysInDoubt int
+	calls       int
+	keysInDoubt int
 	// since is when the lane became busy or idle.
 	since time.Time
 	// took is how long the lane was busy before it last became idle.

@@ -28,7 +28,8 @@ type call struct {
 	// keys are those that it may write.
 	keys []string
 	// isNested means that a callback has made the call.
-	isBatch, isNested bool
+	isBatch  bool
+	isNested bool
 	// deadline is that of the caller's context, or zero.
 	deadline time.Time
 }
@@ -127,18 +128,22 @@ func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLoc
 func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch { // idle lanes may be broken too, and each would cost another write
-	case conn == nil:
-	case conn.Err() != nil:
-		n.closeIdle(0, 0)
-	case lock.lane.isSilent(attemptTimeout):
-		n.closeIdle(attemptTimeout, 0)
-	}
-	if conn == nil || conn.Abandoned() == 0 || c.closed {
+	if conn == nil {
 		n.release(lock)
 		return
 	}
-	lock.callsInDoubt, lock.lane.keysInDoubt = lock.callsInDoubt+1, lock.lane.keysInDoubt+len(lock.keys)
+	// If this connection is broken, the idle ones may be too, and each would cost another write.
+	if conn.Err() != nil {
+		n.closeIdle(0, 0)
+	} else if lock.lane.isSilent(attemptTimeout) {
+		n.closeIdle(attemptTimeout, 0)
+	}
+	if isInDoubt := conn.Abandoned() > 0 && !c.closed; !isInDoubt {
+		n.release(lock)
+		return
+	}
+	lock.callsInDoubt++
+	lock.lane.keysInDoubt += len(lock.keys)
 	settled := conn.Settled()
 	c.doubtWatchers.Start(func() error {
 		ctx, cancel := untilSilent(context.Background(), conn, doubtTimeout)
@@ -160,13 +165,15 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if writes, givesUp = lock.lane.keysInDoubt, isSilent && conn.Err() == nil; givesUp {
+	writes, givesUp = lock.lane.keysInDoubt, isSilent && conn.Err() == nil
+	if givesUp {
 		_ = conn.Close() // never fails
 	}
 	if conn.Err() != nil {
 		n.closeIdle(0, 0)
 	}
-	lock.callsInDoubt, lock.lane.keysInDoubt = lock.callsInDoubt-1, lock.lane.keysInDoubt-len(lock.keys)
+	lock.callsInDoubt--
+	lock.lane.keysInDoubt -= len(lock.keys)
 	n.release(lock)
 	return writes, givesUp
 }
