@@ -13,23 +13,31 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Send sends requests, which must all have the same command, each to the copy at position in its
-// vbucket's chain in m: 0 is the active, 1 the first replica. The answers are in the order of
-// requests. Nothing is retried: an answer may be NOT_MY_VBUCKET, or it may be nil, in which case
-// the error gives the reason.
+// Send sends requests that change nothing, and that all have the same command. Each goes to one
+// copy of its vbucket: position 0 is the active in m, 1 the first replica, and so on.
+//
+// The answers are in the order of requests. Nothing is retried, so an answer may be NOT_MY_VBUCKET.
+// If an answer is nil, the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
-		if errors.Is(err, errNewMap) { // a new connection stops for that, but most vbuckets haven't moved
+		// A new connection has found a newer map, and has sent nothing. Most vbuckets are still
+		// where m says, so send the requests anyway.
+		if errors.Is(err, errNewMap) {
 			return c.sendTo(ctx, w, batch)
 		}
 		return answers, err
 	})
 }
 
-// Batch is like [Client.Send] to the actives, for requests that may write. Those that have to wait
-// don't hold up the others, and follow the newest map.
+// Batch sends requests that may write, each to the active of its vbucket. Like [Client.Send], it
+// returns the answers in the order of requests, and never repeats a request. A missing answer is
+// nil.
+//
+// The requests are split into parts, which are sent in parallel. So a request that has to wait for
+// its key or for a replica doesn't hold up the other parts. If the map changes while requests are
+// still unsent, they are routed by the new map.
 func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mcbp.Frame {
 	return inParallel(requests, c.split(m, requests), func(p part, batch []mcbp.Packet) (answers []mcbp.Frame) {
 		size := len(batch)
@@ -44,6 +52,8 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 					continue
 				}
 			}
+			// Split the unsent requests again if the map has changed, if a key has become busy, or
+			// if the batch that they were waiting for has released its lock.
 			newest, _ := c.latest()
 			goesOn := err == nil || errors.Is(err, errNewMap) || errors.Is(err, errBusyKey)
 			if goesOn && newest != nil && newest.identity() == m.identity() {
@@ -55,20 +65,27 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 	})
 }
 
-// part labels the requests of a batch that are sent together, or in turn if they are durable.
+// part identifies the requests of a batch that one goroutine sends. It pipelines them, unless they
+// are durable, in which case it sends them one by one.
 type part struct {
 	group
 	addr string
-	// key is set if it is in use, and so may have to wait.
+	// key is set if another call is using that key. Its requests may have to wait, so they get a
+	// part of their own.
 	key string
-	// behind is set instead if it only has to wait for an earlier batch that is in doubt. One
-	// request then waits for all.
+	// behind is set instead of key if the only other user of the key is an earlier batch that is in
+	// doubt. It is the lock of that batch. All keys behind that lock form one part, so that a
+	// repeated batch needs one goroutine instead of one for each key. The part's first request
+	// waits for the lock, and the rest are then split again.
 	behind *keyLock
-	// sender spreads the vbuckets with durable writes.
+	// sender spreads durable writes over several parts, by vbucket, so that they run in parallel.
+	// It is 0 for plain writes.
 	sender int
 }
 
-// split returns the indexes of the requests in each part. A key's requests stay together.
+// split divides a batch into parts, and returns the indexes of each part's requests. All requests
+// for a key are in the same part, so they stay in order. Requests whose vbucket has no active are
+// left out.
 func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
 	const durableSenders = 16
 	isDurable, senders := map[string]bool{}, map[uint16]int{}
@@ -98,6 +115,7 @@ func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
 	return parts
 }
 
+// writtenKeys returns the keys that a batch has to lock. That is none if its command only reads.
 func writtenKeys(batch []mcbp.Packet) []string {
 	if slices.Contains(reads, batch[0].Opcode) {
 		return nil
@@ -109,6 +127,8 @@ func writtenKeys(batch []mcbp.Packet) []string {
 	return slices.Compact(keys)
 }
 
+// sendTo sends requests as one call. If an answer is NOT_MY_VBUCKET, it adopts the map in that
+// answer.
 func (c *Client) sendTo(ctx context.Context, w *call, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
 	err = c.attempt(ctx, w, func(ctx context.Context, node *kv.Client) (err error) {
 		answers, err = node.DoAll(ctx, batch)
@@ -122,7 +142,7 @@ func (c *Client) sendTo(ctx context.Context, w *call, batch []mcbp.Packet) (answ
 	return answers, err
 }
 
-// groupBy returns the indexes of the items with each label, in order.
+// groupBy returns, for each label, the indexes of the items that have it, in ascending order.
 func groupBy[Item any, L comparable](items []Item, label func(Item) L) map[L][]int {
 	groups := map[L][]int{}
 	for i, item := range items {
@@ -132,12 +152,14 @@ func groupBy[Item any, L comparable](items []Item, label func(Item) L) map[L][]i
 	return groups
 }
 
-// byNode groups requests by the address at position in their chains, which is "" if there is none.
+// byNode returns the indexes of the requests for each node, which is the one at position in the
+// chain of a request's vbucket. If the chain has no node there, the request is listed under "".
 func (m *Map) byNode(position int, requests []mcbp.Packet) map[string][]int {
 	return groupBy(requests, func(request mcbp.Packet) string { return m.at(m.chains, request.VBucket, position) })
 }
 
-// inParallel sends each group, and returns the answers in the order of requests.
+// inParallel calls send for each set of indexes in groups, each in its own goroutine. It returns
+// all answers in the order of requests.
 func inParallel[L comparable](requests []mcbp.Packet, groups map[L][]int, send func(L, []mcbp.Packet) []mcbp.Frame) []mcbp.Frame {
 	answers := make([]mcbp.Frame, len(requests))
 	var senders task.Group
@@ -148,6 +170,7 @@ func inParallel[L comparable](requests []mcbp.Packet, groups map[L][]int, send f
 	return answers
 }
 
+// pick returns the items at the given indexes.
 func pick[Item any](items []Item, indexes []int) []Item {
 	picked := make([]Item, len(indexes))
 	for i, index := range indexes {
@@ -156,15 +179,16 @@ func pick[Item any](items []Item, indexes []int) []Item {
 	return picked
 }
 
-// place stores the answers to the requests at indexes. received may be empty.
+// place stores each received answer in answers, at the index of its request. If received is shorter
+// than indexes, the remaining requests keep a nil answer.
 func place(answers []mcbp.Frame, indexes []int, received []mcbp.Frame) {
 	for i, answer := range received {
 		answers[indexes[i]] = answer
 	}
 }
 
-// Scatter is [Client.Send] over the caller's own connections: it calls send for one node after
-// another, with that node's requests.
+// Scatter is like [Client.Send], for a caller that has its own connections. It calls send for one
+// node after another, with the requests for that node.
 func (m *Map) Scatter(
 	position int, requests []mcbp.Packet, send func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error),
 ) (answers []mcbp.Frame, err error) {

@@ -20,15 +20,18 @@ import (
 )
 
 const (
-	// attemptTimeout is how long a read waits for its answer, and a write on a silent connection.
+	// attemptTimeout is how long a read waits for its answer. It is also how long a write waits on
+	// a connection on which the node answers nothing at all.
 	attemptTimeout = 10 * time.Second
-	// defaultTimeout is long enough for a few attempts that each run into attemptTimeout.
+	// defaultTimeout is the default for [Options].Timeout. It leaves time for a few attempts, even
+	// if each runs into attemptTimeout.
 	defaultTimeout = 30 * time.Second
 	// maxKey is the maximum key length that KV engines accept, in bytes.
 	maxKey = 250
 )
 
-// Options are documented in package kvclient, whose Options are converted to these.
+// Options has the same fields as kvclient.Options, which documents them and is converted to this
+// type.
 type Options struct {
 	Bucket         string
 	Seeds          []string
@@ -41,14 +44,17 @@ type Options struct {
 	Log            *slog.Logger
 }
 
-// Format shows the bucket, the user and the seeds for every verb, never the password.
+// Format prints the bucket, the user and the seeds, whatever the verb. It never prints the
+// password.
 func (o Options) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "client of %q (%v, %v)", o.Bucket, o.Credentials, o.Seeds)
 }
 
-// Client keeps connections to the nodes of a bucket. Safe for concurrent use.
+// Client keeps the map of a bucket, and connections to its nodes. It is safe for concurrent use.
 type Client struct {
-	opts *Options // has the password; a pointer, because formatting does not follow it
+	// opts is a pointer because it contains the password: package fmt prints a nested pointer as an
+	// address.
+	opts *Options
 	// errTimeout is the error of an operation that has timed out.
 	errTimeout error
 	// features are the features to negotiate on each connection; nil means the defaults
@@ -57,28 +63,38 @@ type Client struct {
 
 	// mu guards the fields below. It is never held while waiting for a node.
 	mu sync.Mutex
-	// newest is the newest map seen, and raw is its unparsed text. Both are nil until
-	// the first map arrives.
+	// newest is the map that routes new requests, and raw is its unparsed text. Both are nil until
+	// the first map arrives. Only a later version replaces it, unless the nodes agree that they
+	// have a different bucket; see [Client.resolveDispute].
 	newest *Map
 	raw    []byte
-	// sessions are all that were created. Each is in shared, or belongs to a lane.
+	// sessions has every session that was created, so that Close can close them. Each is either in
+	// shared, or belongs to a lane.
 	sessions []*session
-	shared   map[string]*session
-	nodes    map[string]*nodeWrites
-	closed   bool
-	// crash is the panic that has ended the polling for maps, if any.
+	// shared has the session for reads from each node, by address.
+	shared map[string]*session
+	// nodes has the locks and lanes for writes to each node, by address. Entries are never removed.
+	nodes map[string]*nodeWrites
+	// closed is set by Close. After that, no session is created, and no lock is kept for a call in
+	// doubt.
+	closed bool
+	// crash is the panic that has ended the polling for maps, if there was one. All further
+	// operations fail with it.
 	crash error
-	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
-	// is the earliest time at which all nodes may be asked to resolve the dispute.
-	disputed   bool
+	// disputed means that a node in newest has sent the map of a different bucket, and that the
+	// other nodes have yet to be asked about it.
+	disputed bool
+	// nextSurvey is the earliest time at which all nodes may be asked again to resolve a dispute.
 	nextSurvey time.Time
 
 	// fetching is a semaphore that lets one goroutine at a time fetch a map.
 	fetching chan struct{}
-	// closing stops the polling for maps, which begins once the first map has arrived.
+	// closing is closed by Close. That ends the polling for maps, and all waits for locks.
 	closing chan struct{}
+	// polling has the goroutine that polls for maps. It starts when the first map arrives.
 	polling task.Group
-	// doubts has a goroutine for each call that is in doubt.
+	// doubtWatchers has a goroutine for each call in doubt, which releases the call's lock in the
+	// end.
 	doubtWatchers task.Group
 }
 
@@ -99,7 +115,7 @@ var ErrClosed = errors.New("client is closed")
 // ErrBadKey means that a key is empty or too long.
 var ErrBadKey = fmt.Errorf("a key must be 1 to %d bytes long", maxKey)
 
-// CheckKey checks the length of a key.
+// CheckKey returns an error that wraps [ErrBadKey] unless engines accept a key of this length.
 func CheckKey(length int) error {
 	if length < 1 || length > maxKey {
 		return fmt.Errorf("%w, not %d", ErrBadKey, length)
@@ -139,12 +155,14 @@ func (c *Client) Close() {
 	c.doubtWatchers.Wait()
 }
 
-// Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
-// map has changed. A [Read] that got no answer is retried too.
+// Follow runs op on the node that is active for key's vbucket. It retries op until the client's
+// timeout, as long as the failure may be temporary and no write can have been executed: for example
+// if the node can't be reached, or answers that the vbucket has moved. A [Read] is also retried if
+// it got no answer.
 //
-// If the active refuses and no newer map is known, the next attempt goes to the node that the
-// vbucket is moving to. That node may have taken over just before the manager was lost, so that the
-// new map was never published.
+// If the active answers NOT_MY_VBUCKET and no node has a newer map, the next attempt goes to the
+// node that the vbucket is moving to. That node may have taken over just before the manager was
+// lost, so that the new map was never published.
 func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(context.Context, *kv.Client, uint16) error) error {
 	if err := CheckKey(len(key)); err != nil {
 		return err
@@ -192,7 +210,8 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
 			return err
 		}
-		if last == nil || ctx.Err() == nil || status != nil { // prefer an earlier error to that of an attempt that timed out
+		// If the time ran out during this attempt, an earlier error says more about the cause.
+		if last == nil || ctx.Err() == nil || status != nil {
 			last = err
 		}
 		backoff.Wait(ctx)
@@ -200,7 +219,8 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 	return gaveUp(ctx, fmt.Sprintf("document %q", key), last)
 }
 
-// gaveUp is the error of an operation whose time ran out.
+// gaveUp returns the error for an operation whose context has ended. what names the operation's
+// subject, and last is the error of its last attempt, if any.
 func gaveUp(ctx context.Context, what string, last error) error {
 	if last == nil || errors.Is(last, context.Cause(ctx)) {
 		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
@@ -208,9 +228,11 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), hideNotFound(last))
 }
 
-// Attempt runs op on the shared connection to the node at addr. If op fails without an answer, the
-// error is an *[UnansweredError]. routed is the map from which addr was chosen, or nil. If routed
-// is not nil, op only runs if the node has the same bucket that routed describes.
+// Attempt runs op once, on the connection that reads from the node at addr share. If op fails
+// without an answer from the node, the error is an *[UnansweredError].
+//
+// routed is the map in which addr was found. op only runs if the node has the same bucket that
+// routed describes. Pass nil to skip that check.
 func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
@@ -231,8 +253,9 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	return err
 }
 
-// connect returns a session's connection, even if [Client.checkBucket] fails. isSilent means that
-// this check has timed out.
+// connect returns a session's connection, and logs in if necessary. Unless routed is nil, it also
+// calls [Client.checkBucket]. If only that check fails, both the connection and the error are
+// returned, and isSilent reports whether the check timed out.
 func (c *Client) connect(ctx context.Context, session *session, routed *Map, addr string) (node *kv.Client, isSilent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -244,8 +267,11 @@ func (c *Client) connect(ctx context.Context, session *session, routed *Map, add
 }
 
 // checkBucket returns an error unless the connection is bound to the bucket that routed describes.
-// If a bucket was deleted and recreated, this may be the only sign that its keys now belong to
-// other vbuckets. The node is asked only once per connection, unless its bucket doesn't match.
+// A bucket may have been deleted, and created again with another number of vbuckets. Requests that
+// the old map has routed would then put their keys into the wrong vbuckets, and the node wouldn't
+// object.
+//
+// The check asks the node for its map. A connection that has passed the check isn't asked again.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
 	if known := session.checked.Load(); known != nil && known.conn == node && known.bucket == routed.identity() {
 		return nil
@@ -256,7 +282,8 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	asked := time.Now()
 	raw, err := node.ClusterConfig(ctx)
 	if errors.As(err, new(*kv.StatusError)) || (err == nil && len(raw) == 0) {
-		// don't wrap the status, which the caller would mistake for the answer to its own request
+		// Don't wrap the status, because the caller would mistake it for the answer to its own
+		// request.
 		return fmt.Errorf("%s: %w", addr, ErrNoMap)
 	}
 	if err != nil {
@@ -278,9 +305,9 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	return nil
 }
 
-// negotiate requests the client's features from node. A node that lacks a feature refuses the
-// requests that need it. The exception is collections: a node without that feature would mistake a
-// collection id for part of the key.
+// negotiate asks the node for the client's features, if it has any of its own. A missing feature is
+// usually no error here, because the node will refuse the requests that need it. The exception is
+// collections: a node without that feature would mistake a collection's ID for part of the key.
 func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
 	if c.features == nil {
 		return nil

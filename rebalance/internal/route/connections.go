@@ -11,15 +11,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// session keeps one connection to a node.
+// session keeps one connection to a node, and replaces it when it has ended.
 type session struct {
 	*kv.Session
-	// checked is the last connection over which the node has sent its map.
+	// checked describes the latest connection whose bucket [Client.checkBucket] has verified. It is
+	// nil before the first check. That connection may have ended since, so check that it is still
+	// the current one, or still open, before you rely on it.
 	checked atomic.Pointer[checkedConnection]
 }
 
-// untilSilent returns a context that times out once node has answered nothing for limit, counted
-// from now at the earliest.
+// untilSilent returns a context that times out when conn has had no answer for timeout. Silence
+// before the call doesn't count.
 func untilSilent(ctx context.Context, conn *kv.Client, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	watch := func() error {
@@ -37,7 +39,8 @@ func untilSilent(ctx context.Context, conn *kv.Client, timeout time.Duration) (c
 	}
 }
 
-// timeoutContext reports a timeout as such, although it was brought about by a cancellation.
+// timeoutContext is a context whose Err is DeadlineExceeded if it was cancelled with that cause.
+// Callers then see a timeout, and not a cancellation.
 type timeoutContext struct{ context.Context }
 
 func (c timeoutContext) Err() error {
@@ -53,11 +56,11 @@ func (c timeoutContext) Err() error {
 type checkedConnection struct {
 	conn   *kv.Client
 	bucket identity
-	// roundTrip is how long the map took.
+	// roundTrip is how long the node took to send its map on this connection.
 	roundTrip time.Duration
 }
 
-// session returns the session that a node's reads share.
+// session returns the session that all reads from the node at addr share.
 func (c *Client) session(addr string) (*session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,14 +73,15 @@ func (c *Client) session(addr string) (*session, error) {
 	return c.shared[addr], nil
 }
 
-// newSession returns a session that is closed with the client. The caller holds mu.
+// newSession returns a session that [Client.Close] will close. The caller must hold mu.
 func (c *Client) newSession(endpoint kv.Endpoint) *session {
 	s := &session{Session: kv.NewSession(endpoint, c.opts.Bucket, c.opts.Log)}
 	c.sessions = append(c.sessions, s)
 	return s
 }
 
-// closeIdleLanes keeps the first lane of each kind, so that an occasional write needs no login.
+// closeIdleLanes disconnects the lanes that have been idle for idleTimeout. It spares the first
+// lane of each kind, so that an occasional write needs no login.
 func (c *Client) closeIdleLanes() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -6,10 +6,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file tells which requests may wait inside an engine.
+// This file works out which requests may wait inside an engine, and for which nodes.
 
-// groupOf returns the group of a call to vb. One that is forwarded to the node that vb is moving to
-// waits there during the takeover.
+// groupOf returns the group of a call to vb. isForwarded means that the call goes to the node that
+// vb is moving to.
+//
+// A plain write is treated as a durable one if it may wait inside the engine. That is the case if
+// the bucket has a minimum durability. It is also the case if the write is forwarded, because the
+// new node holds requests back until its takeover is complete.
 func (m *Map) groupOf(kind Kind, vb uint16, isForwarded bool) group {
 	if kind == PlainWrite && (isForwarded || m.hasMinimum()) {
 		kind = DurableWrite
@@ -23,27 +27,33 @@ func (m *Map) groupOf(kind Kind, vb uint16, isForwarded bool) group {
 	return group{kind, [2]string{m.at(m.chains, vb, 1), m.at(m.chains, vb, 2)}}
 }
 
+// hasMinimum reports whether the bucket makes every write durable.
 func (m *Map) hasMinimum() bool { return m.minDurability != "" && m.minDurability != "none" }
 
+// firstDurable returns the index of the first durable request, or -1.
 func (m *Map) firstDurable(requests []mcbp.Packet) int {
 	return slices.IndexFunc(requests, m.isDurable)
 }
 
+// isDurable reports whether a request asks for durability, or gets it from the bucket's minimum.
 func (m *Map) isDurable(request mcbp.Packet) bool {
 	for extras := request.FramingExtras; len(extras) > 0; {
 		info, rest, err := mcbp.NextFrameInfo(extras)
 		if err != nil || info.ID == mcbp.FrameInfoDurability {
-			return err == nil // the node refuses a malformed request
+			// A malformed request doesn't wait, because the node refuses it.
+			return err == nil
 		}
 		extras = rest
 	}
 	return m.hasMinimum() && supportsDurability(request.Opcode)
 }
 
+// reads are the commands that are known to change nothing, so that they need no lock.
 var reads = []mcbp.Opcode{
 	mcbp.OpGet, mcbp.OpGetK, mcbp.OpGetMeta, mcbp.OpSubdocGet, mcbp.OpSubdocExists, mcbp.OpSubdocGetCount, mcbp.OpSubdocMultiLookup,
 }
 
+// supportsDurability reports whether a bucket's minimum durability applies to a command.
 func supportsDurability(op mcbp.Opcode) bool {
 	switch op {
 	case mcbp.OpSet, mcbp.OpAdd, mcbp.OpReplace, mcbp.OpDelete, mcbp.OpIncrement, mcbp.OpDecrement, mcbp.OpAppend, mcbp.OpPrepend,

@@ -7,12 +7,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// notServedError is the answer of a node that lacks the bucket or its map. Engines use the same
-// status for a missing document, so this error matches everything that its cause does, except for
-// that status.
+// notServedError wraps the error of a node that doesn't have the bucket or its map. Engines report
+// that with the same status as a missing document, and a caller must not conclude that its document
+// is missing. So errors.Is and errors.As find everything in the cause, except for that status.
 type notServedError struct{ cause error }
 
-// hideNotFound must wrap every error that isn't the response to the caller's own operation.
+// hideNotFound wraps err in a [notServedError] if it has the status of a missing document. Use it
+// for every error that isn't the node's answer to the caller's own request.
 func hideNotFound(err error) error {
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return &notServedError{err}

@@ -9,15 +9,20 @@ import (
 	"time"
 )
 
-// An address doesn't identify a bucket: a seed may have left the cluster and joined another one
-// with the same credentials and a bucket of the same name. So the seeds have to agree at the start,
-// and from then on the client only accepts maps that are related to its own (see [Map.isRelated]).
-// The exception is a cluster that has started over with a new store, and therefore a new UUID. Only
-// the nodes of the old map can confirm that this has happened.
+// This file keeps the client with its bucket. An address and a name don't identify a bucket: a seed
+// may have left the cluster and joined another one, with the same credentials and a bucket of the
+// same name.
+//
+// So the seeds have to agree at the start. From then on, the client only accepts maps that are
+// related to its own; see [Map.isRelated]. The exception is a cluster that has started over with a
+// new store, and therefore has new UUIDs. The client only follows such a change if the nodes in its
+// old map confirm it.
 
-// bootstrap asks all seeds for their maps, and keeps the newest. failed holds the errors of the
-// seeds that sent no map, and hopeless means that all of these errors are permanent. err is non-nil
-// if the seeds have different buckets.
+// bootstrap gets the client's first map. It asks all seeds, and keeps the newest of their maps.
+//
+// failed has the errors of the seeds that sent no map. hopeless means that every seed has failed
+// permanently, so that trying again is pointless. err is only set if the seeds have different
+// buckets.
 func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, err error) {
 	select {
 	case c.fetching <- struct{}{}:
@@ -29,7 +34,8 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 		return nil, false, nil
 	}
 	deadline, _ := ctx.Deadline()
-	timeout := min(fetchTimeout, time.Until(deadline)/2).Round(time.Millisecond) // a silent seed must not use up the request's time
+	// A silent seed must not use up all the time of the request that is waiting for the map.
+	timeout := min(fetchTimeout, time.Until(deadline)/2).Round(time.Millisecond)
 	answers := c.survey(ctx, timeout, c.opts.Seeds, func(mapAnswer) {})
 	var first *Map
 	uuids, related := make([]string, len(answers)), true
@@ -60,8 +66,9 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 	return failed, hopeless, nil
 }
 
-// Disagreement describes which of seeds have reported which of uuids. It returns "" if all seeds
-// agree. Empty UUIDs are ignored.
+// Disagreement returns a text that says which seeds have reported which UUID, or "" if they all
+// agree. uuids has one entry for each seed. An empty entry means that the seed didn't answer, and
+// is ignored.
 func Disagreement(seeds, uuids []string) string {
 	var groups []string
 	byUUID := groupBy(uuids, func(uuid string) string { return uuid })
@@ -76,16 +83,19 @@ func Disagreement(seeds, uuids []string) string {
 	return strings.Join(groups, "; ")
 }
 
-// surveyInterval is the minimum time between the starts of two surveys. Without it, every request
-// to the disputed node would trigger a survey.
+// surveyInterval is the minimum time between two attempts to resolve a dispute. Without it, every
+// request to the node with the other bucket would make the client ask all nodes.
 const surveyInterval = time.Second
 
-// resolveDispute does nothing unless one of the map's nodes has sent the map of a different bucket.
-// In that case it asks all nodes, and switches to the new bucket if a majority of the map's nodes
-// have it, and none still has the old bucket.
+// resolveDispute decides whether the client should switch to a different bucket. It does nothing
+// unless one of the nodes in the client's map has sent the map of such a bucket.
+//
+// It then asks all nodes for their maps. The client switches if a majority of the nodes in its map
+// have the same new bucket, and none of those that answer still has the old one.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchTimeout {
-		return // nodes would have too little time to answer, so leave it to the next poll
+		// The nodes would have too little time to answer, so leave the dispute to the next poll.
+		return
 	}
 	c.mu.Lock()
 	due, old := c.disputed && !time.Now().Before(c.nextSurvey), c.newest

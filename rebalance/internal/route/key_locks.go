@@ -52,7 +52,8 @@ const (
 	// awaitingLane means that the lock has reached the front of its queues, but has no lane yet.
 	awaitingLane
 	// overtaken means that the lock has its lane, but that plain writes passed it while it waited
-	// for that lane. It now waits for them to finish. No further write may pass it.
+	// for that lane. It now waits for them to finish. Later plain writes queue behind it, so that
+	// it doesn't starve.
 	overtaken
 	// writing means that the lock is granted, and that its calls may send their requests.
 	writing
@@ -146,8 +147,8 @@ func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 // canBeSharedBy reports whether w, a call with one key, may join the lock. A durable write shares
 // nothing, because nothing may be sent behind it.
 //
-// isAlone means that no other lock is ahead of w. A lock that has its lane is only shared then, or
-// a steady stream of calls could keep it from ever passing the key on.
+// isAlone means that this is the only lock ahead of w. A lock that has its lane is only shared in
+// that case. Otherwise a steady stream of calls could keep it from ever passing the key on.
 func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	isCompatible := lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1
 	if !isCompatible || lock.calls >= maxCalls {

@@ -12,37 +12,46 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Map says where the active of each vbucket is, as published by a node. A Map is immutable.
+// Map says which nodes have the copies of each vbucket, as published by a node. A Map is immutable.
 type Map struct {
 	// Epoch and Rev are the map's version. Maps are ordered by Epoch, then by Rev.
 	Epoch, Rev int64
-	// TombstoneEdit changes whenever the tombstone age is edited. Only our managers set it.
+	// TombstoneEdit changes whenever the bucket's tombstone age is edited. It is empty if the
+	// cluster's manager isn't Shearpin.
 	TombstoneEdit string
-	// Manager is the address of the management port. Only our managers have one of their own.
+	// Manager is the address of the manager's own management port. It is empty if the map lists
+	// none, as with managers other than Shearpin.
 	Manager string
-	// ephemeral is false if the manager doesn't publish the kind of the bucket.
+	// ephemeral means that the bucket has no disk. It is also false if the manager doesn't publish
+	// the kind of the bucket.
 	ephemeral bool
-	// minDurability is empty if the manager doesn't publish it.
+	// minDurability is the level of durability that the bucket gives every write. It is empty if
+	// the manager doesn't publish it.
 	minDurability string
-	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID,
-	// empty if the manager doesn't publish that.
+	// uuid distinguishes the bucket from others of the same name. cluster is the UUID of its
+	// cluster, or empty if the manager doesn't publish that.
 	uuid, cluster string
-	// addrs are the nodes' addresses, indexed as in chains; "" if a node has no data service.
+	// addrs has the address of each node, or "" for a node without the data service.
 	addrs []string
-	// chains has one chain per vbucket: indexes into addrs, -1 for undefined, the active first.
+	// chains lists the nodes of each vbucket: first the active, then the replicas. Each entry is an
+	// index into addrs, or -1 if that copy doesn't exist.
 	chains [][]int
-	// forward are the chains that a rebalance is moving to; nil if none runs.
+	// forward has the chains that the running rebalance will lead to. It is nil if there is no
+	// rebalance.
 	forward [][]int
-	// isExternal means that addrs are the external ones.
+	// isExternal means that addrs has the nodes' external addresses, which are for clients outside
+	// the cluster's network.
 	isExternal bool
-	// replaced is closed when the client has a newer map.
+	// replaced is closed when the client replaces this map with a newer one. It is nil in a map
+	// that the client never adopted.
 	replaced chan struct{}
 }
 
 // ErrNoMap means that a node has no vbucket map: no manager has given it one for this bucket.
 var ErrNoMap = errors.New("the node has no map of the bucket")
 
-// clusterConfig has the keys of a cluster configuration that matter here.
+// clusterConfig is the JSON document in which a node publishes its map. It only has the fields that
+// this package needs.
 type clusterConfig struct {
 	Rev           int64  `json:"rev"`
 	RevEpoch      int64  `json:"revEpoch"`
@@ -51,8 +60,8 @@ type clusterConfig struct {
 	TombstoneEdit string `json:"tombstoneEdit"`
 	Type          string `json:"bucketType"`
 	MinDurability string `json:"minDurability"`
-	// Partial is only set in a node list. It means that the listed nodes may not admit clients to
-	// all buckets yet.
+	// Partial is only set in a list of nodes, which has no map. It means that some of the listed
+	// nodes may not admit clients to all buckets yet.
 	Partial  bool `json:"partial"`
 	NodesExt []struct {
 		Hostname  string         `json:"hostname"`
@@ -99,9 +108,12 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	return m, nil
 }
 
-// addrs lists the nodes' addresses. It uses the external addresses if one of the seeds is an
-// external address, or if none of the seeds appears as an internal address in the first map. The
-// choice is remembered, because the seed nodes may leave the cluster.
+// addrs returns the nodes' addresses, and whether they are the external ones. from is the address
+// of the node that sent doc, and before is the client's current map, or nil.
+//
+// The client uses the external addresses if one of its seeds is such an address. It also uses them
+// if its first map has some, and none of the seeds is an internal address. It then keeps using them
+// for later maps, because the seeds may leave the cluster.
 func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, isExternal bool) {
 	isExternal = before != nil && before.isExternal
 	service := "kv"
@@ -133,7 +145,8 @@ func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []s
 	return own, false
 }
 
-// manager returns the address of the entry whose only service is the management port, or "".
+// manager returns the address of the manager, or "". Shearpin lists its manager like a node whose
+// only service is the management port.
 func (o *Options) manager(doc *clusterConfig, isExternal bool) string {
 	service := "mgmt"
 	if o.TLS != nil {
@@ -163,7 +176,8 @@ func (m *Map) isRelated(other *Map) bool {
 	return m.uuid == other.uuid || (m.cluster != "" && m.cluster == other.cluster)
 }
 
-// identity distinguishes a bucket from another of the same name.
+// identity distinguishes a bucket from others of the same name. Two maps with the same identity
+// assign every key to the same vbucket.
 type identity struct {
 	uuid     string
 	vbuckets int
@@ -194,6 +208,7 @@ func (m *Map) next(vb uint16) string { return m.at(m.forward, vb, 0) }
 // first replica.
 func (m *Map) Has(vb uint16, position int) bool { return m.at(m.chains, vb, position) != "" }
 
+// at returns the address of the node at a position in the chain of vb, or "" if there is none.
 func (m *Map) at(chains [][]int, vb uint16, position int) string {
 	if int(vb) >= len(chains) || position >= len(chains[vb]) || chains[vb][position] < 0 {
 		return ""
@@ -201,7 +216,7 @@ func (m *Map) at(chains [][]int, vb uint16, position int) string {
 	return m.addrs[chains[vb][position]]
 }
 
-// Addrs are the addresses of all nodes with the data service.
+// Addrs returns the addresses of all nodes with the data service.
 func (m *Map) Addrs() []string {
 	return slices.DeleteFunc(slices.Clone(m.addrs), func(addr string) bool { return addr == "" })
 }

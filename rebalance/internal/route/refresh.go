@@ -18,7 +18,8 @@ const (
 	// fetchTimeout is how long to wait for a node's map before asking another node. The connection
 	// attempt to the first node continues in the background.
 	fetchTimeout = 2 * time.Second
-	// pollInterval is the same as in Couchbase's SDKs.
+	// pollInterval is how often the client asks for the map. Couchbase's SDKs use the same
+	// interval.
 	pollInterval = 2500 * time.Millisecond
 )
 
@@ -56,8 +57,8 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
 }
 
-// explainsBetter reports whether err should replace an earlier error. A node's answer is more
-// informative than a dial error, and a dial error more than a timeout.
+// explainsBetter reports whether err tells the user more than an earlier error does. A node's
+// answer says more than a failure to dial, and that says more than a timeout.
 func explainsBetter(err, earlier error) bool {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return false
@@ -67,6 +68,8 @@ func explainsBetter(err, earlier error) bool {
 	return !dial || errors.Is(earlier, context.DeadlineExceeded)
 }
 
+// latest returns the client's current map, or nil, without asking any node. It returns an error if
+// the client is closed, or if its polling has crashed.
 func (c *Client) latest() (*Map, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,32 +79,36 @@ func (c *Client) latest() (*Map, error) {
 	return c.newest, c.crash
 }
 
-// pollingEnded makes further requests fail after a crash, because the client might miss a failover.
+// pollingEnded is called when the polling goroutine has ended. If it has crashed, all further
+// operations fail, because the client could miss a failover.
 func (c *Client) pollingEnded(crash error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.crash = crash
 }
 
-// hasNewer reports whether there is a newer map than old.
+// hasNewer reports whether the client has replaced the map old. If old is nil, it reports whether
+// the client has any map.
 func (c *Client) hasNewer(old *Map) bool {
 	m, _ := c.latest() // a closed client has no map
 	return m != nil && m != old
 }
 
-// candidateNodes lists the nodes that may have a newer map than m. All nodes of an old map may be
-// gone, so the seeds count too.
+// candidateNodes returns the addresses of the nodes that may have a newer map than m. It includes
+// the seeds, because all the nodes in an old map may have left the cluster.
 func (c *Client) candidateNodes(m *Map) []string {
 	return slices.Compact(slices.Sorted(slices.Values(append(m.Addrs(), c.opts.Seeds...))))
 }
 
+// anyNode picks a random node to ask for a newer map than m.
 func (c *Client) anyNode(m *Map) string {
 	addrs := c.candidateNodes(m)
 	return addrs[rand.IntN(len(addrs))]
 }
 
-// refresh asks a node for its map, and reports whether there is now a newer one than old. If not,
-// the caller tries again anyway. It doesn't ask if another goroutine has fetched one meanwhile.
+// refresh asks the node at addr for its map, unless another goroutine has got a newer map than old
+// in the meantime. It reports whether the client now has a newer map. It returns no error, because
+// its callers retry their own request anyway.
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	asking, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
@@ -110,7 +117,8 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 		case c.fetching <- struct{}{}:
 			defer func() { <-c.fetching }()
 		case <-ctx.Done():
-			return nil // the connection is not to blame
+			// The node wasn't asked, so this timeout says nothing about the connection.
+			return nil
 		}
 		if c.hasNewer(old) {
 			return nil
@@ -125,8 +133,9 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	return c.hasNewer(old)
 }
 
-// adopt keeps the map that the node at addr has sent, if it is newer and belongs to the
-// client's bucket.
+// adopt parses a map that the node at addr has sent. It makes that the client's map if it is newer,
+// and belongs to the client's bucket. If one of the client's nodes has sent the map of a different
+// bucket, adopt records a dispute.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	same, before := bytes.Equal(raw, c.raw), c.newest
@@ -155,7 +164,8 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	return nil
 }
 
-// setMap replaces the newest map. The caller holds mu.
+// setMap replaces the client's map, and wakes the calls that are waiting for a lock. The caller
+// must hold mu.
 func (c *Client) setMap(m *Map, raw []byte) {
 	if c.newest != nil {
 		close(c.newest.replaced)
@@ -164,9 +174,9 @@ func (c *Client) setMap(m *Map, raw []byte) {
 	c.newest, c.raw = m, raw
 }
 
-// poll fetches the map periodically until the client is closed. Errors alone would not reveal every
-// change: a node that is cut off only from the manager goes on accepting writes after its failover.
-// Each round asks two nodes, in case one of them is such a node.
+// poll fetches the map periodically, until the client is closed. Errors alone would not reveal
+// every change of the map: a node that is only cut off from the manager goes on accepting writes
+// after it was failed over. Such a node also has an outdated map, so each round asks two nodes.
 func (c *Client) poll() error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -187,8 +197,8 @@ func (c *Client) poll() error {
 	}
 }
 
-// Newest is like [Client.Map], but first asks every node that it knows of. A single node may not
-// know that it was failed over.
+// Newest is like [Client.Map], but it first asks every node that the client knows of. Asking one
+// node isn't enough, because that node may not know that it was failed over.
 func (c *Client) Newest(ctx context.Context) (*Map, error) {
 	m, err := c.Map(ctx)
 	if err != nil {
@@ -199,15 +209,18 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 	return c.Map(ctx)
 }
 
-// ask fetches the maps of the nodes at addrs concurrently, and returns the answers. It ignores
-// nodes that don't answer.
+// ask fetches the maps of the nodes at addrs concurrently, and returns one result for each node. It
+// adopts each map as soon as it arrives, so that a frozen node doesn't delay the map that replaces
+// that node.
 func (c *Client) ask(ctx context.Context, addrs []string) []mapAnswer {
-	return c.survey(ctx, fetchTimeout, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
+	return c.survey(ctx, fetchTimeout, addrs, c.adoptAnswer)
 }
 
-func (c *Client) adoptAnswer(a mapAnswer) { _ = c.adopt(a.raw, a.addr) } // only fails if a.err is set
+// adoptAnswer adopts the map in a, if there is one. Adopting can only fail if a.err is set already.
+func (c *Client) adoptAnswer(a mapAnswer) { _ = c.adopt(a.raw, a.addr) }
 
-// answer holds a node's map, or the error from fetching it.
+// mapAnswer is the result of asking the node at addr for its map. Either err is set, or m is the
+// map and raw its text.
 type mapAnswer struct {
 	addr string
 	raw  []byte

@@ -11,34 +11,44 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// This file sends writes when key_locks.go admits them, and watches those that return unanswered.
+// This file sends a write once key_locks.go has granted its lock. If the call returns without an
+// answer, a goroutine keeps the lock until the answer arrives or the connection ends.
 
-// doubtTimeout is how long a connection with writes in doubt may be silent before it is closed. By
-// default, an engine answers even a durable write within 30 s.
+// doubtTimeout is how long a connection with writes in doubt may be silent before the client closes
+// it. That is long enough for any answer: by default, an engine answers even a durable write within
+// 30 s.
 const doubtTimeout = time.Minute
 
-// errBusyKey means that nothing was sent, because a call with several keys has to wait for some.
+// errBusyKey means that a call with several keys was not sent, because another call holds one of
+// those keys or waits for it.
 var errBusyKey = errors.New("a key is busy")
 
-// call is one attempt to send requests to a node.
+// call is one attempt to send requests to one node. It doesn't change once it is queued.
 type call struct {
 	group
+	// routed is the map in which the node's address, addr, was found.
 	routed *Map
 	addr   string
-	// keys are those that it may write.
+	// keys are the keys that the call may write, and therefore has to lock.
 	keys []string
-	// isNested means that a callback has made the call.
-	isBatch  bool
+	// isBatch means that the call is part of a [Client.Batch], so that a refused write isn't
+	// retried.
+	isBatch bool
+	// isNested means that a callback has made the call, with the context that it was given.
 	isNested bool
-	// deadline is that of the caller's context, or zero.
+	// deadline is the deadline of the caller's context, or zero if it has none.
 	deadline time.Time
 }
 
-// inCallback is a key in the contexts that callbacks get.
+// inCallback is the key of a value that marks the contexts that callbacks get.
 type inCallback struct{}
 
-// attempt is like [Client.Attempt], for any kind of requests. A write can't be repeated, and may be
-// queued behind many others on a slow link, so it waits as long as the node keeps answering.
+// attempt is like [Client.Attempt], but for any kind of call. For a write, it first waits for the
+// lock on the keys, and then runs op on the lock's lane.
+//
+// A write has no fixed timeout here, because it can't be repeated, and on a slow link it may be
+// queued behind many others. It only times out when the node has answered nothing on its connection
+// for attemptTimeout.
 func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, *kv.Client) error) error {
 	if w.kind == Read {
 		return c.Attempt(ctx, w.routed, w.addr, op)
@@ -66,13 +76,16 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
+	// The write was answered, so it leaves nothing in doubt. A callback, however, may have
+	// abandoned a request without reporting it, so endCall has to check its connection.
 	if w.kind != Callback {
 		conn = nil
 	}
 	return err
 }
 
-// enter returns what the caller must pass to [Client.endCall].
+// enqueue requests the lock for w's keys, and creates the node's lanes on first use. Unless there
+// is an error, the caller must pass the results to [Client.endCall].
 func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,7 +96,9 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		endpoint.SendTimeout = math.MaxInt64 // only doubtTimeout may end a lane
+		// Package kv must not close a lane whose socket is full, because that would release keys in
+		// doubt. Only doubtTimeout may do so.
+		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
 				n.lanes[kind] = append(n.lanes[kind], &lane{session: c.newSession(endpoint), stallTimeout: baseStallTimeout << min(i, 5)})
@@ -97,8 +112,11 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	return nil, nil, errBusyKey
 }
 
-// await returns the turn of w, which is admitted unless there is an error. Until then w gets no
-// NOT_MY_VBUCKET, so only a poll can reveal that its vbucket has moved.
+// await waits until w's lock is granted. While it waits, w may move to another lock. So await
+// returns the current lock, even with an error, and that is the one to release.
+//
+// It also returns when a newer map arrives. An unsent call can't get NOT_MY_VBUCKET, so nothing
+// else would reveal that its vbucket has moved.
 func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLock) (*keyLock, error) {
 	select {
 	case <-lock.granted:
@@ -123,8 +141,10 @@ func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLoc
 	}
 }
 
-// leave ends a call. conn is nil unless some of its requests may be unanswered. If there are such
-// requests on conn, the call stays in its turn until they are settled.
+// endCall is called when a call returns. conn is the call's connection if some of its requests may
+// be unanswered, and nil otherwise. If conn does have unanswered requests, the call is in doubt,
+// and a goroutine keeps its lock until those requests are settled. Otherwise the lock is released
+// at once.
 func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,7 +181,9 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	})
 }
 
-// settle ends a call's doubt. It returns how many writes the lane had in doubt before.
+// settle releases the lock of a call that was in doubt. isSilent means that doubtTimeout has
+// expired, in which case settle closes the connection. givesUp reports that it did so, and writes
+// is the number of keys that the lane had in doubt until then.
 func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

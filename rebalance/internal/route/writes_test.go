@@ -84,7 +84,7 @@ func TestAPanicInSetLingerOnlyEndsTheConnection(t *testing.T) {
 	assert.Contains(t, log.String(), "brokenConn.SetLinger")
 }
 
-// newNode returns a node whose lanes never connect.
+// newNode returns the state of the writes to a node. Its lanes never connect.
 func newNode(t *testing.T) *nodeWrites {
 	c := New(Options{})
 	t.Cleanup(c.Close)
