@@ -258,6 +258,7 @@ func (c *Cluster) load(ctx context.Context) error {
 		c.users.Load,
 		c.takeTerm,
 		func(ctx context.Context) error { return c.members.AnnounceMoves(ctx, c.buckets.Buckets) },
+		c.control.DoubtRestoredRecords,
 		c.nodes.ResumeErasures,
 		c.inspector.Observe,
 		c.registerMetrics,
@@ -269,15 +270,15 @@ func (c *Cluster) load(ctx context.Context) error {
 	return nil
 }
 
-// takeTerm starts a leadership term if any node has an agent. It reads the store's generation
-// afterwards, because starting a term may change it.
+// takeTerm starts a leadership term if any node has an agent. It also reads the store's
+// generation, which every cluster needs.
 func (c *Cluster) takeTerm(ctx context.Context) error {
 	if len(c.members.WithAgents()) > 0 {
 		if err := c.leadership.Take(ctx); err != nil {
 			return err
 		}
 	}
-	generation, err := c.buckets.Generation(ctx)
+	generation, err := c.leadership.Generation(ctx)
 	c.nodes.Staleness.Generation.Store(generation)
 	return err
 }

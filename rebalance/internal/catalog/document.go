@@ -28,6 +28,37 @@ const (
 // pending return's known; 0.7 added restoring.folder, former_engines and old_streams; 0.8 added
 // failbacks, crashes, emptied and awaits_rebuild; 0.9 added failover.kind, stops and planned; 1.1
 // added members_changed.
+//
+// # After a restore
+//
+// If the store is replaced with an older copy, [ClusterDocument.AfterRestore] drops the fields that
+// would do harm:
+//
+//   - Failover may have ended long ago. Resuming it would fail over a node that has returned,
+//     perhaps with consent to a loss. Its nodes stay failed over until they are added back.
+//   - Discarded and each member's DiscardDiverged were consent to delete the copies of that time,
+//     not those that have diverged since.
+//   - Restoring and RestoreBegan would advise and allow restoring a backup into buckets that are in
+//     use by now.
+//
+// The other fields are kept. [Healing] has a list of its own, and Schema doesn't change.
+//
+//   - Members may have been failed over or added back since, which an adoption finds out from the
+//     nodes. It refuses a map with an unknown address. A member whose address has changed doesn't
+//     answer, so a restored bucket stays held until an operator corrects the address.
+//   - Configured is as old as Members, so later changes of the configuration are applied again.
+//   - Moved only gives the maps another revision.
+//   - FormerEngines may have an address that is in use again. But an engine is only demoted in a
+//     bucket that isn't held, and only if no member has its address or its identity.
+//   - FormerAgents may have an agent that its node uses again. Dismissing it only ends the
+//     replications into that node, until an operator has corrected the member.
+//   - OldStreams only ends some streams once more, and the janitor opens them again.
+//   - Throttle is a setting, and goes back to its earlier value.
+//   - Saved and Deleted only say where files are. Later files stay, but are no longer listed.
+//   - Backups only makes the last backups look older than they are.
+//   - RollingRestart and Replacement may have ended. No machine then gets permission to reboot, and
+//     the status says why, until an operator finishes them again. They are kept because they may
+//     also be true: a lost manager's store is restored in the middle of its replacement.
 type ClusterDocument struct {
 	Schema  int              `json:"schema"`
 	Members []cluster.Member `json:"members"`
@@ -63,6 +94,17 @@ type ClusterDocument struct {
 	RollingRestart cluster.RollingRestart `json:"rolling_restart,omitzero"`
 	// Replacement came with 1.2.
 	Replacement cluster.Replacement `json:"replacement,omitzero"`
+}
+
+// AfterRestore drops the fields that would do harm if the document were an older copy.
+// [ClusterDocument] and [Healing] give the reasons.
+func (d *ClusterDocument) AfterRestore() {
+	d.Failover = nil
+	d.Healing.Leaving = Leaving{}
+	d.Restoring, d.RestoreBegan = cluster.Restoring{}, time.Time{}
+	for i := range d.Members {
+		d.Discard(i, false)
+	}
 }
 
 // discarded is a bucket on one member.

@@ -96,14 +96,16 @@ func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) 
 	})
 }
 
-// Forget drops a bucket's outstanding erasures.
+// Forget drops a bucket's outstanding erasures, because the nodes may have completed them after the
+// store was copied, and have new documents. It may be called before [Eraser.Load].
 func (e *Eraser) Forget(ctx context.Context, bucket string) error {
-	if len(e.Left()) == 0 {
-		return nil
+	isOfBucket := func(x store.Erasure) bool { return x.Bucket == bucket }
+	stored, err := e.Buckets.Erasures(ctx)
+	if err != nil || !slices.ContainsFunc(stored, isOfBucket) {
+		return err
 	}
-	return e.change(ctx, func(left []store.Erasure) []store.Erasure {
-		return slices.DeleteFunc(left, func(other store.Erasure) bool { return other.Bucket == bucket })
-	})
+	e.Log.With("part", "eraser", "bucket", bucket).Warn("erasure_not_resumed")
+	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return slices.DeleteFunc(left, isOfBucket) })
 }
 
 // withErasure adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that

@@ -42,6 +42,22 @@ func Unknown(l Limits, raised bool) History {
 	return h
 }
 
+// AfterRestore returns the history to assume if h and l are from an older copy of the store. Each
+// collection may have been raised since, so its limit in l may be an origin, and some copies may
+// still lack the raise.
+func (h History) AfterRestore(l Limits) History {
+	after := History{}
+	for id := range l.exists {
+		p := h[id]
+		p.Pending, p.Raised = true, true
+		if id != defaultCollection {
+			p.leave(l.own(id), 0)
+		}
+		after[id] = p
+	}
+	return after
+}
+
 // ceiling returns the highest effective limit that an own limit can stand for, whatever the
 // bucket's.
 func ceiling(own int64) int64 { return Limits{}.resolve(own) }

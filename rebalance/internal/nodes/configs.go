@@ -26,6 +26,17 @@ type Configs struct {
 func configKey(bucket string) string { return "bucket-config/" + bucket }
 
 // StoredConfig is a bucket's settings as they are stored.
+//
+// An older copy of the store may have earlier settings, or the Directory of an earlier bucket. But
+// an edit that affects the engines also publishes a newer map, so the bucket is held, and its
+// adoption takes the settings from the engines. If that shows a raise of the maximum TTL, the
+// adoption records it in TTLRaised and TTLServers. If all engines have restarted, they have
+// forgotten both the map and the settings, and get the older ones.
+//
+// TTLHistory is corrected by [Configs.DoubtTTLHistory]. An old TTLRaising only makes the next edit
+// check all servers, and an old TakenOver lets a request to create the bucket change its settings.
+// Without a later Deleted, a new bucket may get the directory of a deleted one, and with it that
+// bucket's empty collections.
 type StoredConfig struct {
 	cluster.BucketConfig
 	// TakenOver means that the bucket was taken over from a node that served it without a manager,
@@ -136,6 +147,20 @@ func (c *Configs) ShortensNewCopies(ctx context.Context, doc store.BucketDoc) (b
 	}
 	limits, err := maxttl.Parse(settings.MaxTTL(config.BucketSettings), doc.Collections)
 	return limits.ShortenNewCopies(), err
+}
+
+// DoubtTTLHistory applies [maxttl.History.AfterRestore] to a bucket's history. It does nothing if
+// the store has no collections of the bucket.
+func (c *Configs) DoubtTTLHistory(ctx context.Context, bucket string) error {
+	doc, err := c.buckets.Get(ctx, bucket)
+	if err != nil || len(doc.Collections) == 0 {
+		return catalog.IgnoreNotFound(err)
+	}
+	limits, err := maxttl.Parse(0, doc.Collections)
+	if err != nil {
+		return nil //nolint:nilerr // an unreadable manifest is replaced with the servers', and must not stop the manager
+	}
+	return c.Change(ctx, bucket, func(stored *StoredConfig) { stored.TTLHistory = stored.TTLHistory.AfterRestore(limits) })
 }
 
 // Change edits the stored settings. If they were changed concurrently, edit is called again with

@@ -28,6 +28,8 @@ type Leadership struct {
 	// Supersede is the setting of the same name in the configuration.
 	Supersede bool
 
+	hasRenewed atomic.Bool
+
 	taking sync.Mutex
 	term   atomic.Pointer[wire.Term]
 
@@ -63,10 +65,7 @@ func (l *Leadership) Take(ctx context.Context) error {
 	if was != nil && !l.Supersede {
 		return &cluster.ReplacedError{Node: was.Node, Copied: was.Copied}
 	}
-	generation, err := l.Buckets.Generation(ctx)
-	if err == nil && l.Supersede {
-		generation, err = l.Buckets.Renew(ctx, generation)
-	}
+	generation, err := l.Generation(ctx)
 	if err != nil {
 		return err
 	}
@@ -76,6 +75,17 @@ func (l *Leadership) Take(ctx context.Context) error {
 	}
 	l.term.Store(&wire.Term{Generation: generation, Revision: revision})
 	return nil
+}
+
+// Generation returns the store's generation. With Supersede, the first call starts a new one, so
+// that the store counts as restored.
+func (l *Leadership) Generation(ctx context.Context) (uint64, error) {
+	if !l.Supersede || l.hasRenewed.Load() {
+		return l.Buckets.Generation(ctx)
+	}
+	generation, err := l.Buckets.Renew(ctx, 0)
+	l.hasRenewed.Store(err == nil)
+	return generation, err
 }
 
 // Term returns the current term, zero if none was taken.

@@ -57,10 +57,10 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := a.Engines.Claim(ctx, a.without); err != nil {
 		return err
 	}
-	if err := a.Eraser.Forget(ctx, a.bucket); err != nil { // a pending erasure must not delete the data that is being adopted
+	if err := a.doubtRecords(ctx, doc); err != nil {
 		return err
 	}
-	if err := a.configure(ctx); err != nil {
+	if err := a.configure(ctx, doc.Servers); err != nil {
 		return err
 	}
 	generation, err := a.Buckets.Renew(ctx, a.newest.Epoch)
@@ -68,14 +68,15 @@ func (a *adoption) run(ctx context.Context) error {
 		return err
 	}
 	a.Staleness.Generation.Store(generation)
-	distrust := a.Janitor.Repairer.DoubtPurges
 	if a.disaster {
-		distrust = a.Janitor.Repairer.Distrust
-	}
-	if err := distrust(ctx, doc); err != nil {
-		return err
+		if err := a.Janitor.Repairer.Distrust(ctx, doc); err != nil {
+			return err
+		}
 	}
 	if err := a.save(ctx, doc); err != nil {
+		return err
+	}
+	if err := a.correctMemberships(ctx, doc); err != nil {
 		return err
 	}
 	if err := a.Staleness.Confirm(ctx, a.bucket); err != nil {
@@ -89,6 +90,18 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
 	return a.Workers.Start(ctx, a.bucket, doc.Servers)
+}
+
+// doubtRecords treats the store like a restored one, even if it is a plain copy. The manager may
+// then have resumed a rebalance already, which has failed because the bucket is held.
+func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error {
+	if err := a.CancelRetry(ctx); err != nil {
+		return err
+	}
+	if err := a.doubtRecordsOf(ctx, doc); err != nil {
+		return err
+	}
+	return a.discardPendingWork(ctx)
 }
 
 // find asks the nodes for their maps, and picks the newest.
@@ -201,7 +214,7 @@ func replicasOf(vb uint16, members []string, copies map[string]map[uint16]kv.VBu
 // configure stores the bucket's settings as reported by the nodes that have its map. The previously
 // stored settings may predate an edit, or belong to an earlier bucket with this name, whose
 // directory a restarted engine would open. Settings that only the manager uses are kept.
-func (a *adoption) configure(ctx context.Context) error {
+func (a *adoption) configure(ctx context.Context, servers []string) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil
 	if a.from == "" || (!known && !errors.Is(err, store.ErrNotFound)) {
@@ -245,6 +258,9 @@ func (a *adoption) configure(ctx context.Context) error {
 	}
 	if !known {
 		stored = nodes.StoredConfig{}
+	}
+	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) { // the store has missed a raise, at an unknown time
+		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}
 	stored.BucketConfig = config
 	stored.TombstoneEdit = a.newest.TombstoneEdit
