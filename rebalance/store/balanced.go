@@ -12,7 +12,7 @@ import (
 
 // A bucket's past balanced maps are stored outside its document, because the document is rewritten
 // for every move. These maps are written once per rebalance, and only serve as hints when the next
-// rebalance plans its map.
+// rebalance plans its map. So an older copy is harmless: at worst, the plan has more moves.
 
 const (
 	balancedPrefix = "balanced/"

@@ -11,10 +11,16 @@ import (
 )
 
 const (
-	schemaKey    = "schema"
+	// schemaKey has the format of the whole store. In an older copy it may be lower, but it matches
+	// the rest of that copy, and an adoption raises it if the bucket's settings need that.
+	schemaKey = "schema"
+	// epochKey has the last epoch. In an older copy it may be below the epochs that the agents have
+	// seen, so a restore and an adoption raise it: see [firstEpoch].
 	epochKey     = "epoch"
 	bucketPrefix = "buckets/"
-	fillingKey   = "filling"
+	// fillingKey exists while the configured buckets are being created. If an older copy still has
+	// it, the manager only adds the configured nodes and buckets that are missing.
+	fillingKey = "filling"
 )
 
 // Buckets gives typed access to a [Store]: bucket documents and epochs. Safe for concurrent use,

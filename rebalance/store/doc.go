@@ -8,4 +8,8 @@
 //
 // [Buckets] is the typed layer on top of a Store: bucket documents, whose chains change one by one
 // with compare-and-set, and the counter for epochs.
+//
+// A store may be replaced with an older copy while its cluster carries on: see [Restore]. So the
+// definition of each kind of record says what an older copy of it means, and a new kind must say so
+// too.
 package store

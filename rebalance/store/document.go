@@ -16,6 +16,13 @@ import (
 const SchemaVersion = 1
 
 // BucketDoc is everything stored about a bucket, except for its earlier maps.
+//
+// An older copy would give vbuckets a second active. So the manager changes no bucket until it has
+// compared the document with the nodes, and if they have a newer map, an adoption replaces the
+// document. The exceptions are Clients, which is kept up to date anyway, and Collections, which is
+// merged with the nodes' manifests. A bucket that has been deleted since is created again, and is
+// reported to have lost all documents. One that has been created since is unknown until it is
+// adopted.
 type BucketDoc struct {
 	// Name and UUID identify the bucket. If a bucket is deleted and created again, it
 	// gets a new UUID.

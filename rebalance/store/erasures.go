@@ -13,6 +13,13 @@ import (
 const erasuresKey = "erasures"
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
+//
+// The nodes may have carried out the erasures in an older copy of the store, and have new
+// documents. So [Restore] drops all erasures, and the manager drops those of a bucket that it
+// adopts, or that is listed in [Buckets.Copied] when it starts. A node that has really missed the
+// erasure then keeps its documents. In a plain copy, the nodes' newer map stops the erasure. But if
+// all engines have restarted and lost that map, nothing shows that the erasure is over, and it is
+// repeated.
 type Erasure struct {
 	Bucket string `json:"bucket"`
 	// UUID is the bucket's UUID.

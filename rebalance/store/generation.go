@@ -12,8 +12,12 @@ import (
 // lower revision, so it gets a new, higher generation.
 
 const (
+	// generationKey has the generation. An older copy may have missed some, but [nextGeneration]
+	// uses the clock, and an adoption also passes the generation of the nodes' map.
 	generationKey = "generation"
-	copiedKey     = "copied"
+	// copiedKey has the result of [Buckets.Copied]. An older copy may list a bucket that has been
+	// confirmed since, which only makes the manager check that bucket again.
+	copiedKey = "copied"
 	// firstGeneration is the generation of a store that was never restored.
 	firstGeneration = 1
 )

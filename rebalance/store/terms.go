@@ -6,7 +6,12 @@ import (
 )
 
 const (
-	termKey     = "term"
+	// termKey has the last term. In an older copy it may be too low. A restored store has a new
+	// generation, which outranks all earlier terms. A manager with a plain copy stops as soon as an
+	// agent reports a later term.
+	termKey = "term"
+	// replacedKey has a [Replaced]. It only applies to one generation, so a restore ends it. If a
+	// plain copy lacks it, the agents refuse the manager again, unless its new term is the latest.
 	replacedKey = "replaced"
 )
 

@@ -10,6 +10,9 @@ import (
 
 // CommandedAutoFailover has the settings that an operator has set by a command. They apply as long
 // as the configured settings equal Instead.
+//
+// With an older copy of the store, the earlier settings apply again, and the status shows them.
+// They can't cause a failover of a bucket that is held.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -24,6 +27,25 @@ func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 
 // Healing is the state of automatic failover. It is in the cluster document, so that a failover is
 // counted in the write that records it.
+//
+// # After a restore
+//
+// Leaving is dropped if the store is an older copy, because it would move data off nodes that are
+// wanted again. The other fields are kept. No automatic step begins while a bucket is held, and
+// each step is planned from the current map:
+//
+//   - Rebuild only fills empty slots, and RebuildCancelled leaves them to an operator.
+//   - Returns are the only record that a bucket waits for a node. A return saves diverged changes
+//     before it deletes them, so at worst it brings back a node that an operator has since kept
+//     out. An adoption ends the return of a node that is back already. A node that was failed over
+//     later has to be added back by an operator.
+//   - Failbacks only swap an active with a replica that is in sync.
+//   - Stops and MembersChanged only make the manager wait, for a limited time after their
+//     timestamps.
+//   - Count, Past and Crashes limit or delay automatic steps. They lack the later failures, and
+//     Count may have been reset since.
+//   - Incidents lack the later ones. They only show which failovers were automatic, so that the
+//     manager completes those, with the usual checks.
 type Healing struct {
 	// Count is how many nodes were failed over since the last reset.
 	Count int `json:"count,omitempty"`

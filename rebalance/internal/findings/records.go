@@ -48,6 +48,11 @@ type entry struct {
 }
 
 // record is the stored form of a bucket's findings. It is replaced, and never modified.
+//
+// An older copy is kept, because a finding protects copies, and package scrub checks it again until
+// it ends. If it has been resolved since, it may block moves until then, and a copy that was
+// deleted on purpose may be reported as a possible loss. Later findings are lost. The next
+// comparison finds them again, but only among the copies in a chain.
 type record struct {
 	UUID     string `json:"uuid"`
 	VBuckets Bucket `json:"vbuckets,omitempty"`

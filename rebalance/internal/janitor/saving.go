@@ -24,6 +24,11 @@ import (
 type saver struct{ parts *Parts }
 
 // marks is the store's record diverged/BUCKET, which was added in 0.5.
+//
+// A mark in an older copy is harmless: it only applies while the copy has the same high seqno, and
+// only counts as saved on the same branch. A later mark is lost, so its changes are saved again.
+// But a copy whose save was interrupted is still a replica, and may then be deleted without being
+// saved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }

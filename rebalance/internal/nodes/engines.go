@@ -34,6 +34,9 @@ import (
 const identityKey = "identity"
 
 // knownIdentity is a cluster's identity as it is stored.
+//
+// An older copy may predate an adoption, which has changed the UUID. The engines and agents then
+// count as another cluster's, and are left alone until the next adoption takes them over.
 type knownIdentity struct {
 	cluster.ClusterIdentity
 	// Former are the UUIDs of clusters whose engines were taken over by an adoption, and

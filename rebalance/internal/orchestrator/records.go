@@ -36,6 +36,8 @@ const (
 )
 
 // storedReport is a report together with its error, which the report's own JSON omits.
+//
+// An older copy of the store only lacks the later reports, and no change to a node depends on one.
 type storedReport struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -43,6 +45,10 @@ type storedReport struct {
 }
 
 // runningRecord is the record of a running rebalance, with its report so far.
+//
+// In an older copy of the store, the rebalance may have ended long ago, and the nodes that it was
+// removing may be in use again. So Unfinished is dropped, and the rebalance is only reported as
+// interrupted: see [Control.discardPendingWork].
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`

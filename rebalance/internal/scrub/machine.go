@@ -14,6 +14,8 @@ import (
 )
 
 // record decides which vbucket of a bucket is compared next. It is stored as it is, since 0.9.
+//
+// An older copy only makes some comparisons happen again, and the last pass look older than it is.
 type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.

@@ -18,6 +18,10 @@ import (
 )
 
 // List is the stored document: the accounts by name. Its methods don't modify it.
+//
+// An older copy of the store replaces the engines' accounts with its own, because the manager can't
+// read theirs. Users that were added since can no longer log in, and removed users and old
+// passwords work again, until an operator repeats those changes.
 type List map[string]account
 
 type account struct {

@@ -25,6 +25,11 @@ import (
 //	strays/ID     like standbys/ID, for a retired manager, so that no release counts it; since 0.8
 //	head          the last revision, and a random text for each commit: "17 5MX2…"
 //	entries/KEY   revision and value of an entry: "12 {…}", or "12z " and the compressed value
+//
+// A restored snapshot of etcd is like a plain copy of a store's file: its entries are older, and
+// don't show it. The other keys are harmless. Those with a lease expire, because no manager renews
+// them. A leader that is still running can't commit, because each commit names the head that it
+// expects. Managers record the retired IDs in their profiles again.
 const (
 	leaderKey  = "leader"
 	headKey    = "head"

@@ -23,6 +23,10 @@ import (
 
 // Lost is the store's record of the last recovery. It is written once the lost nodes have been
 // failed over. Releases before 0.6 ignore it.
+//
+// Managers only use it to warn of lost machines that answer. So an older copy of the store at worst
+// lacks that warning, or gives it for a machine of an earlier recovery. A recovery deletes the
+// record that it inherits: see [fill].
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
 	// WatchUntil is when managers stop probing the lost nodes' addresses, which may be reassigned
