@@ -56,7 +56,7 @@ func (w *world) send(bucket string, collection uint32, key string, p mcbp.Packet
 	routes := route.New(*w.access(bucket).Nodes, mcbp.FeatureXerror, mcbp.FeatureXattr, mcbp.FeatureCollections)
 	defer routes.Close()
 	p.Key = append(mcbp.AppendCollectionID(nil, collection), key...)
-	require.NoError(w, routes.Follow(w.Context(), key, route.Write, func(ctx context.Context, node *kv.Client, vb uint16) error {
+	require.NoError(w, routes.Follow(w.Context(), key, route.Callback, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		p.VBucket = vb
 		answer, err := node.Do(ctx, &p)
 		require.NoError(w, err)

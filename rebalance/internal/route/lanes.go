@@ -33,9 +33,6 @@ const (
 	kinds
 )
 
-// Write is the former name of [Callback]. Only a test of package backup still uses it.
-const Write = Callback
-
 // maxLanes is the number of lanes to a node for each kind of writes. The client promises to open at
 // most 100 connections to a node, and also needs some for reads and for [Client.nodeList].
 var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
