@@ -82,6 +82,7 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 	const args = "n1,n2 n3=10.0.0.4 n4=10.0.0.5"
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	survivor, lost := c.hosts[0], c.hosts[1:3]
+	application := c.changeCollections()
 	saved := c.awaitWrites(100)
 	survivor.run("systemctl start shearpin-backup.service")
 	assert.Contains(t, c.run("! shearpin machines recover --yes n1,n2"), "n1 is not lost")
@@ -104,7 +105,8 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 		c.t.Log(c.run("shearpin status"))
 		c.awaitStatus("shearpin backup restore FOLDER orders --vbuckets " + f.ranges + " ")
 		require.NotEmpty(c.t, c.missing(f, saved))
-		c.followOn(survivor.run, "Restore the emptied vbuckets", "cd /etc/shearpin; vbuckets="+f.ranges)
+		c.followOn(func(commands string) string { return application.recordRestored(survivor.run(commands)) },
+			"Restore the emptied vbuckets", "cd /etc/shearpin; vbuckets="+f.ranges)
 		require.Empty(c.t, c.missing(f, saved))
 		c.acceptLoss(f)
 	})
@@ -130,6 +132,7 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 		assert.NotContains(c.t, c.run("shearpin status"), "declared lost")
 	})
 	c.requireThreeManagers("10.0.0.1", "10.0.0.4", "10.0.0.5")
+	application.requireChanges(survivor, c.hosts[3], c.hosts[4])
 }
 
 // The survivor loses power too, and the other two are reinstalled under their old names.
@@ -160,8 +163,11 @@ func TestARecoveryWithTwoReplicasIsInterruptedAtEveryStep(t *testing.T) {
 
 func TestASurvivorWithoutEtcdRecoversAloneAndGrowsLater(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	application := c.changeCollections()
 	c.awaitWrites(100)
-	c.hosts[0].run("systemctl start shearpin-backup.service; systemctl stop shearpin-etcd; rm -r /var/lib/shearpin-etcd/member")
+	c.hosts[0].run("systemctl start shearpin-backup.service")
+	application.awaitChanges(10)
+	c.hosts[0].run("systemctl stop shearpin-etcd; rm -r /var/lib/shearpin-etcd/member")
 	c.hosts[1].cut()
 	c.hosts[2].cut()
 	f, output := c.askToRecover("n1,n2")
@@ -175,4 +181,5 @@ func TestASurvivorWithoutEtcdRecoversAloneAndGrowsLater(t *testing.T) {
 		c.run("shearpin machines add --yes n1=10.0.0.2 n2=10.0.0.3")
 	})
 	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.3")
+	application.requireChanges(c.hosts...)
 }
