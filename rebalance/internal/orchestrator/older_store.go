@@ -48,7 +48,7 @@ func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error
 	if err := c.Eraser.Forget(ctx, doc.Name); err != nil {
 		return err
 	}
-	if err := c.Janitor.Repairer.DoubtPurges(ctx, doc); err != nil {
+	if err := c.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err
 	}
 	return c.Creator.DoubtTTLHistory(ctx, doc.Name)

@@ -163,6 +163,11 @@ func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.P
 	})
 }
 
+// AfterRestore is [insync.Tracker.AfterRestore].
+func (r *Repairer) AfterRestore(ctx context.Context, doc store.BucketDoc) error {
+	return r.track(ctx, doc, (*insync.Tracker).AfterRestore)
+}
+
 // Distrust is [insync.Tracker.Distrust].
 func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })

@@ -9,7 +9,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -58,11 +57,6 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 	if node := chain.Active(); node != vbmap.Undefined {
 		sources[node] = append(sources[node], uint16(vb))
 	}
-}
-
-// DoubtPurges is [insync.Tracker.DoubtPurges].
-func (r *Repairer) DoubtPurges(ctx context.Context, doc store.BucketDoc) error {
-	return r.track(ctx, doc, (*insync.Tracker).DoubtPurges)
 }
 
 // readTTLs finds the old copies that have a lower maximum TTL than the bucket's manifest. It checks
