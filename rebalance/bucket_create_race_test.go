@@ -92,7 +92,9 @@ func createBucketBeside(t *testing.T, remove func(context.Context, *Cluster) err
 		require.NoError(t, created)
 		return false
 	}
-	<-removed // it may have been refused
+	if err := <-removed; err != nil {
+		require.NotErrorIs(t, err, ErrUnknownNode) // any other refusal is allowed
+	}
 	if fc.cluster.CurrentRun() != nil {
 		_, err := fc.cluster.CurrentRun().Wait(ctx)
 		require.NoError(t, err)
