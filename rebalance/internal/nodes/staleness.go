@@ -288,9 +288,17 @@ func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (m
 	if err != nil {
 		return nil, err
 	}
-	others := lists.Exclude(settings.NamesOf(s.members.Active()), doc.Servers...)
+	copied, err := s.buckets.Copied(ctx)
+	if err != nil {
+		return nil, err
+	}
+	members := s.members.Active()
+	if _, isRestored := copied[doc.Name]; isRestored { // a failed-over member may have returned since the backup
+		members = s.members.All()
+	}
+	others := lists.Exclude(settings.NamesOf(members), doc.Servers...)
 	active, err := engineconn.OnNodes(others, "looking for copies", func(node string) (map[uint16]uint64, error) {
-		copies, err := s.copiesLeftOn(ctx, node, config)
+		copies, err := s.CopiesLeftOn(ctx, node, config)
 		found := map[uint16]uint64{}
 		for vb, info := range copies {
 			if info.State == mcbp.VBucketActive {
@@ -305,10 +313,10 @@ func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (m
 	return active, nil
 }
 
-// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its
+// CopiesLeftOn returns the copies of a bucket that are left on a node that is not one of its
 // servers. It has to open the bucket to see them, and deletes the bucket again if there are none.
 // If the call is interrupted, the next call deletes the bucket.
-func (s *Staleness) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
+func (s *Staleness) CopiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
 	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) {
 		return s.creator.createOn(ctx, node, config)

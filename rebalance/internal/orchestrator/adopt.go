@@ -153,18 +153,7 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		return doc, err
 	}
 	members := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
-	answers, err := engineconn.OnNodes(members, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
-		if a.disaster { // without a manager, nothing has loaded the bucket from disk
-			if err := a.Creator.LoadAgain(ctx, a.bucket, node); err != nil {
-				return nil, err
-			}
-		}
-		copies, err := a.Staleness.CopiesOn(ctx, node, a.bucket)
-		if engineconn.WithoutBucket(err) {
-			return nil, nil
-		}
-		return copies, err
-	})
+	answers, err := a.readCopies(ctx, doc, members)
 	if err != nil {
 		return doc, err
 	}
