@@ -71,8 +71,11 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	r := &round{facts: facts{record: record, silent: servers}, bucket: b, allServers: servers}
 	var answered []Node
 	answered, r.unread = b.Read(ctx, record)
-	if len(answered) == 0 && r.unread != nil && record.UID == 0 {
-		return nil, r.unread // the bucket may have been adopted with its collections
+	hasNoAnswers := len(answered) == 0 && r.unread != nil
+	if hasNoAnswers && record.UID == 0 {
+		// An empty record proves nothing: an adopted bucket may have collections that only its
+		// nodes know.
+		return nil, r.unread
 	}
 	for _, n := range answered {
 		if slices.Contains(servers, n.Name) {
@@ -143,14 +146,16 @@ func (r *round) save(ctx context.Context, next Record) error {
 // it refuses a tentative manifest, or has a newer one, send stops and reports that it was rejected.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
-		r.bucket.Write(ctx, r.reminders()) // the next round repeats those that fail
+		r.bucket.Write(ctx, r.writesAfterRestart()) // the next round repeats any write that fails
 		return false, incomplete(c)
 	}
 	failed := map[string]error{}
 	if len(writes) > 0 {
 		maps.Copy(failed, r.bucket.Write(ctx, writes[:1]))
-		if err := failed[writes[0].Node]; errors.Is(err, ErrOvertaken) || (tentative && errors.As(err, new(*NodeRefusal))) {
-			return true, incomplete(err)
+		firstErr := failed[writes[0].Node]
+		isRefused := errors.As(firstErr, new(*NodeRefusal))
+		if errors.Is(firstErr, ErrOvertaken) || (tentative && isRefused) {
+			return true, incomplete(firstErr)
 		}
 		maps.Copy(failed, r.bucket.Write(ctx, writes[1:]))
 	}
@@ -162,7 +167,8 @@ func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejec
 		if failed[n.Name] == nil {
 			r.servers[i], taken = Node{Name: n.Name, Manifest: r.record.Manifest}, append(taken, n.Name)
 		} else if refusal, ok := errors.AsType[*NodeRefusal](failed[n.Name]); ok {
-			if refusals[n.Name] = refusal.Reason; n.hasOtherNames(r.record.Manifest) {
+			refusals[n.Name] = refusal.Reason
+			if n.hasOtherNames(r.record.Manifest) {
 				refusals[n.Name] = "its engine has another name for an ID than its data files; " +
 					"restart that engine, or before version 8.0 take the node out with a rebalance"
 			}
@@ -210,11 +216,15 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 			undone, err = r.commit(ctx, p)
 			return err
 		})
-		if undone == nil && (errors.Is(err, ErrIncomplete) || !errors.Is(err, ErrOvertaken)) {
+		// If the error also wraps ErrIncomplete, the change was stored before it was overtaken.
+		isOvertakenInStore := errors.Is(err, ErrOvertaken) && !errors.Is(err, ErrIncomplete)
+		if undone == nil && !isOvertakenInStore {
 			return p.record.UID, err
 		}
 		refusal, isRefused := errors.AsType[*NodeRefusal](err)
-		if r, err = settle(ctx, b, undone); isRefused && (err == nil || errors.Is(err, ErrIncomplete)) {
+		r, err = settle(ctx, b, undone)
+		isUndoStored := err == nil || errors.Is(err, ErrIncomplete)
+		if isRefused && isUndoStored {
 			return 0, &RefusedError{Reason: refusal.Error()}
 		}
 	}
@@ -228,10 +238,12 @@ func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	}
 	tentative := p.creates || p.modifies
 	rejected, err := r.send(ctx, p.writes, tentative)
-	if refusal, isRefused := errors.AsType[*NodeRefusal](err); isRefused && (rejected || p.modifies) {
-		return &p, refusal
-	}
+	refusal, isRefused := errors.AsType[*NodeRefusal](err)
+	// New settings can always be taken back, but a creation only while no server has it.
+	canUndo := rejected || p.modifies
 	switch {
+	case isRefused && canUndo:
+		return &p, refusal
 	case rejected && tentative:
 		return &p, ErrOvertaken
 	case errors.Is(err, ErrOvertaken):

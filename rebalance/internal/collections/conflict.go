@@ -54,7 +54,9 @@ func (c *Conflict) CanKeep(i int) bool {
 	if own.Dropped || c.HasDroppedScope() {
 		return false
 	}
-	return own.number() != other.number() || len(other.Nodes) == 0
+	hasDifferentID := own.number() != other.number()
+	isOtherOnlyStored := len(other.Nodes) == 0
+	return hasDifferentID || isOtherOnlyStored
 }
 
 // LostWithout returns an entry that would lose documents if the servers in staying took over the
@@ -63,7 +65,9 @@ func (c *Conflict) CanKeep(i int) bool {
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
-		if !v.Dropped && slices.ContainsFunc(leaving, has) && slices.ContainsFunc(staying, func(node string) bool { return !has(node) }) {
+		lacks := func(node string) bool { return !has(node) }
+		isOnALeavingServer := !v.Dropped && slices.ContainsFunc(leaving, has)
+		if isOnALeavingServer && slices.ContainsFunc(staying, lacks) {
 			return v, true
 		}
 	}
@@ -153,7 +157,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for _, k := range known.renamedIn(m) {
 		var tookDrop []string
 		for server, uid := range f.record.seen {
-			if f.record.hasChanged(k) && f.record.changed[k].uid <= uid {
+			hasTakenDrop := f.record.hasChanged(k) && f.record.changed[k].uid <= uid
+			if hasTakenDrop {
 				tookDrop = append(tookDrop, server)
 			}
 		}
@@ -184,13 +189,18 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 // directly. After a failover, the copy that we read may only have the predecessor.
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
-	return !v.Dropped && (len(f.holders(v.Key)) > 0 || slices.ContainsFunc(f.record.unshared, isPredecessor))
+	hasHolder := len(f.holders(v.Key)) > 0
+	hasPredecessor := slices.ContainsFunc(f.record.unshared, isPredecessor)
+	return !v.Dropped && (hasHolder || hasPredecessor)
 }
 
 // holders returns the servers that have an entry, or had it when they last answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		if n.holds(k) || (n.Manifest.has(k) && f.record.wasOn(n.Name, k)) { // a failover may have mixed its copies
+		// Only one copy has been read. After a failover, the server's other copies may have an
+		// entry that this copy lacks.
+		mayBeOnOtherCopies := n.Manifest.has(k) && f.record.wasOn(n.Name, k)
+		if n.holds(k) || mayBeOnOtherCopies {
 			nodes = append(nodes, n.Name)
 		}
 	}
@@ -211,7 +221,8 @@ func (r Record) wasOn(server string, k Key) bool {
 		return slices.Contains(r.unshared[i].Nodes, server)
 	}
 	seen, isKnown := r.seen[server]
-	return isKnown && r.has(k) && r.changed[k].created <= seen
+	hasTakenCreation := isKnown && r.changed[k].created <= seen
+	return r.has(k) && hasTakenCreation
 }
 
 // clashesWith reports whether m has another name for a stored ID, which we haven't dropped. It then

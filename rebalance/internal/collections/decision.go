@@ -76,8 +76,12 @@ func decide(f facts, edit Edit) (plan, error) {
 	p := plan{record: f.record, before: merged.Manifest}
 	edited := merged.differences(next)
 	for _, k := range edited {
-		p.creates = p.creates || !merged.has(k)
-		p.modifies = p.modifies || (merged.has(k) && next.has(k))
+		switch {
+		case !merged.has(k):
+			p.creates = true
+		case next.has(k):
+			p.modifies = true
+		}
 	}
 	merged.dropEmptyScopes(next)
 	p.record.Conflict = cmp.Or(f.firstConflict(next), f.conflictOfScope(next, merged.droppedScopes))
@@ -93,7 +97,9 @@ func decide(f facts, edit Edit) (plan, error) {
 		next.UID = uid
 	}
 	for _, n := range f.joining {
-		if n.isForeign(next) && n.Manifest.UID <= maxForeignUID {
+		isReplaceable := n.Manifest.UID <= maxForeignUID
+		if isReplaceable && n.isForeign(next) {
+			// One uid stays free in between, for the default manifest that clears the node.
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
@@ -113,15 +119,17 @@ const maxMissed = 2*maxEntries + 100
 func decideChange(f facts, edit Edit) (plan, error) {
 	p, err := decide(f, edit)
 	conflict := cmp.Or(f.record.Conflict, p.record.Conflict)
+	onlyDrops := !p.creates && !p.modifies
+	isRecordFull := len(f.record.changed) > maxMissed
 	switch {
 	case err != nil:
 		return p, err
-	case conflict != nil && (p.creates || p.modifies):
+	case conflict != nil && !onlyDrops:
 		return p, refusef(Invalid, "the collections are in conflict, and the status says how to resolve that: %v", conflict)
 	case len(f.record.Refusals) > 0 && p.creates:
 		node := slices.Min(slices.Collect(maps.Keys(f.record.Refusals)))
 		return p, refusef(Invalid, "node %s refuses the current collections: %s", node, f.record.Refusals[node])
-	case len(f.record.changed) > maxMissed && p.creates:
+	case isRecordFull && p.creates:
 		return p, refusef(Temporary, "a node has missed more than %d changes of collections; start it, or fail it over", maxMissed)
 	}
 	return p, nil
@@ -207,16 +215,21 @@ func (n Node) hasOtherNames(m Manifest) bool { return len(n.Manifest.renamedIn(m
 // isForeign reports whether a joining node may refuse m, because its manifest is from another
 // bucket or from an earlier time. Engines 7.2 also refuse a change of settings.
 func (n Node) isForeign(m Manifest) bool {
-	isEdited := func(k Key) bool { return m.has(k) && n.Manifest.has(k) }
-	return !n.Manifest.Equal(m) &&
-		(n.Manifest.UID >= m.UID || n.hasOtherNames(m) || slices.ContainsFunc(m.differences(n.Manifest), isEdited))
+	if n.Manifest.Equal(m) {
+		return false
+	}
+	isInBoth := func(k Key) bool { return m.has(k) && n.Manifest.has(k) }
+	isUIDTooHigh := n.Manifest.UID >= m.UID
+	hasOtherSettings := slices.ContainsFunc(m.differences(n.Manifest), isInBoth)
+	return isUIDTooHigh || n.hasOtherNames(m) || hasOtherSettings
 }
 
-// reminders give the servers that have forgotten their manifest in a restart that of their own
-// copy. That drops nothing, and lets clients look up collections during a conflict.
-func (f facts) reminders() (writes []Write) {
+// writesAfterRestart give the servers that have forgotten their manifest in a restart that of their
+// own copy. That drops nothing, and lets clients look up collections during a conflict.
+func (f facts) writesAfterRestart() (writes []Write) {
 	for _, n := range f.servers {
-		if n.isBehindItsCopy() && n.Manifest.UID <= f.record.baseline(n.Name) {
+		mayHaveDirectWrite := n.Manifest.UID > f.record.baseline(n.Name)
+		if n.isBehindItsCopy() && !mayHaveDirectWrite {
 			writes = append(writes, Write{Node: n.Name, Has: n.Manifest.UID, Manifest: *n.Copy})
 		}
 	}
@@ -230,10 +243,13 @@ func (f facts) writes(m Manifest) (writes []Write) {
 			continue
 		}
 		w := Write{Node: n.Name, Has: n.Manifest.UID, Manifest: m}
+		isJoining := i >= len(f.servers)
+		mustBeCleared := isJoining && n.isForeign(m) && n.Manifest.UID < m.UID
+		mustFollowItsCopy := !isJoining && n.hasOtherNames(m) && n.isBehindItsCopy()
 		switch {
-		case i >= len(f.servers) && n.isForeign(m) && n.Manifest.UID < m.UID:
+		case mustBeCleared:
 			w.First = new(Default(m.UID - 1))
-		case i < len(f.servers) && n.hasOtherNames(m) && n.isBehindItsCopy():
+		case mustFollowItsCopy:
 			w.First = n.Copy
 		}
 		writes = append(writes, w)

@@ -78,7 +78,8 @@ type directWrite struct {
 func (f facts) latestDirectWrite(readings []reading) directWrite {
 	record := f.record
 	latest := directWrite{Manifest{record.direct.UpTo, map[Key]Settings{}}, record.direct.After}
-	if len(readings) == 0 || readings[len(readings)-1].UID <= record.UID {
+	isAnyServerAhead := len(readings) > 0 && readings[len(readings)-1].UID > record.UID
+	if !isAnyServerAhead {
 		for k, settings := range record.Entries {
 			if record.changed[k].created <= latest.UID {
 				latest.Entries[k] = settings
@@ -178,7 +179,8 @@ func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 		droppedSince = latest.droppedFrom(its.Manifest)
 	}
 	for k, settings := range its.Entries {
-		if !f.record.has(k) && !f.record.hasChanged(k) && !slices.Contains(droppedSince, k) {
+		isNewToStore := !f.record.has(k) && !f.record.hasChanged(k)
+		if isNewToStore && !slices.Contains(droppedSince, k) {
 			merged.Entries[k] = settings
 		}
 	}
@@ -194,7 +196,8 @@ func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 		change := f.record.changed[k]
 		isOverridden := change.isDirect && its.UID > f.record.UID
 		isCurrent := change.uid <= its.baseline || isOverridden
-		if f.record.has(k) && merged.has(k) && settings != f.record.Entries[k] && isCurrent {
+		differsFromStore := f.record.has(k) && settings != f.record.Entries[k]
+		if differsFromStore && isCurrent && merged.has(k) {
 			merged.Entries[k] = settings
 		}
 	}
@@ -213,7 +216,8 @@ func (f facts) provenDrops(readings []reading) map[Key][]string {
 	for _, its := range readings {
 		for k := range f.record.Entries {
 			hadIt := f.record.changed[k].created <= its.baseline
-			if hadIt && !its.has(k) && !its.showsOnlyCreations() && !slices.Contains(drops[k], its.server) {
+			provesDrop := hadIt && !its.has(k) && !its.showsOnlyCreations()
+			if provesDrop && !slices.Contains(drops[k], its.server) {
 				drops[k] = append(slices.Clone(drops[k]), its.server)
 			}
 		}
@@ -229,13 +233,14 @@ func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	}
 	isDroppedInTheStore := !f.record.has(scope) && f.record.hasChanged(scope)
 	mayHaveDocuments := len(f.silent) > 0 || f.isOnAServer(k)
-	if isDroppedInTheStore || (len(drops[scope]) > 0 && !mayHaveDocuments) {
+	isDroppedDirectly := len(drops[scope]) > 0
+	if isDroppedInTheStore || (isDroppedDirectly && !mayHaveDocuments) {
 		delete(m.Entries, k)
 		return
 	}
 	m.Entries[scope] = Settings{} // whoever dropped the scope didn't know this collection
-	if servers := drops[scope]; len(servers) > 0 {
-		m.droppedScopes[scope] = slices.Sorted(slices.Values(servers))
+	if isDroppedDirectly {
+		m.droppedScopes[scope] = slices.Sorted(slices.Values(drops[scope]))
 	}
 }
 
