@@ -64,7 +64,7 @@ func (r release) record(h *catalog.Healing, at time.Time) {
 		h.SetStop(r.node.Name, at)
 	case turnGivenUp:
 		h.EndStop(r.node.Name)
-	case turnUnused:
+	case turnUnused: // any stored stop belongs to another call, and stays as it is
 	}
 	if r.problem != nil && !r.isRepeated {
 		h.AddDeclined(r.node.Name, at, r.problem.Error())
@@ -100,11 +100,12 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	case stopWaiting:
 		d.awaitTurn(n, progress)
 	case stopMoving:
-		d.awaitsStop = true
-		d.stopsHealing = d.stopsHealing || d.handoverRefusal(n) != nil || !hasTime
-	case stopPersisting: // the step may be an earlier call's, and have more time
-		d.awaitsStop = true
-		d.stopsHealing = d.stopsHealing || !n.needsVerdict() || d.objection(n, progress) != nil || d.timeLeft(n) <= windDownTime/2
+		mustAbort := d.handoverRefusal(n) != nil || !hasTime
+		d.awaitStep(mustAbort)
+	case stopPersisting:
+		// The step has a timeout, but an earlier call with a later deadline may have begun it.
+		mustAbort := !d.mayBeSpared(n, progress)
+		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
 		if progress.phase == stopPreempted && hasTime {
 			d.awaitTurn(n, progress)
@@ -112,22 +113,42 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 			d.offerLeave(n, progress)
 		}
 	case stopLeaving, stopReleasing:
-		d.awaitsStop = d.awaitsStop || progress.hasTurn() || !n.asksPermission()
+		isRefusedPermission := n.asksPermission() && !progress.hasTurn()
+		if !isRefusedPermission {
+			d.awaitsStop = true
+		}
 	case stopLeft:
 		d.releaseOnceOut(n, progress)
 	case stopFailed:
 		d.decline(n, progress.err)
-	case stopUntold:
+	case stopUndelivered:
 		again := progress.release
 		again.node, again.isRepeated = n, true
 		d.sendVerdict(again)
-	case stopReleased:
+	case stopReleased: // nothing is left to do until the mark disappears
 	}
+}
+
+// awaitStep holds back other steps while a step of a handover is running. If mustAbort is set, the
+// running step is interrupted too.
+func (d *decision) awaitStep(mustAbort bool) {
+	d.awaitsStop = true
+	if mustAbort {
+		d.stopsHealing = true
+	}
+}
+
+// mayBeSpared reports whether n needs a verdict, and can still get a favourable one: there is no
+// objection, and there is time to wait for the other nodes' disks.
+func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
+	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
 
 // releaseOnceOut releases a node when clients have had time to fetch the map without it.
 func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
-	if d.At.Sub(progress.endedAt) >= mapPollTime || d.timeLeft(n) <= releaseTime {
+	haveClientsPolled := d.At.Sub(progress.endedAt) >= mapPollTime
+	isOutOfTime := d.timeLeft(n) <= releaseTime
+	if haveClientsPolled || isOutOfTime {
 		d.release(n, nil)
 	}
 }
@@ -136,8 +157,11 @@ func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.
 
 // awaitTurn begins a handover, unless it has to wait, or can't take place.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
-	switch refusal := d.handoverRefusal(n); {
-	case !handsOver(d.Settings) && d.Run != rebalancer.Handover, !d.takesPart(n.Name):
+	refusal := d.handoverRefusal(n)
+	// If handovers were turned off while moves are running, the node has to wait for those moves.
+	areHandoversOff := !handsOver(d.Settings) && d.Run != rebalancer.Handover
+	switch {
+	case areHandoversOff, !d.takesPart(n.Name):
 		d.release(n, refusal)
 	case d.timeLeft(n) <= 0: // nobody waits for the answer, so there is no point in stopping other work
 		d.release(n, cmp.Or(refusal, progress.err, errors.New("the call has ended before the handover began")))
@@ -153,8 +177,11 @@ func (d *decision) awaitTurn(n node, progress *stopProgress) {
 // beginHandover offers the first step, or returns what the stop waits for.
 func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	recovery := d.recovery(n)
-	if err := d.blockage(n); err != nil || (recovery != nil && d.canSpareTime(n, progress)) {
-		return cmp.Or(err, recovery)
+	if blockage := d.blockage(n); blockage != nil {
+		return blockage
+	}
+	if recovery != nil && d.canSpareTime(n, progress) {
+		return recovery
 	}
 	switch order := d.handoverOrder(n.Name); {
 	case len(order.Buckets) > 0:
@@ -168,11 +195,11 @@ func (d *decision) beginHandover(n node, progress *stopProgress) error {
 }
 
 func (d *decision) offerLeave(n node, progress *stopProgress) {
-	mayBeSpared := n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
-	switch refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n)); {
+	refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n))
+	switch {
 	case refusal != nil || !d.canLeave(n.Name):
 		d.decline(n, refusal)
-	case mayBeSpared && !progress.hasAwaitedDisks:
+	case d.mayBeSpared(n, progress) && !progress.hasAwaitedDisks:
 		d.offerInTurn(&step{kind: persistStep, nodes: []string{n.Name}})
 	default:
 		d.offerInTurn(&step{kind: leaveStep, nodes: []string{n.Name}, hasAwaitedDisks: progress.hasAwaitedDisks})
@@ -181,7 +208,8 @@ func (d *decision) offerLeave(n node, progress *stopProgress) {
 
 // offerInTurn first stops any rebalance, which would fail anyway once the node is gone.
 func (d *decision) offerInTurn(s *step) {
-	d.turns, d.stopsRebalance = append(d.turns, s.nodes[0]), true
+	d.turns = append(d.turns, s.nodes[0])
+	d.stopsRebalance = true
 	if d.makeWay() {
 		d.offer(s)
 	}
@@ -209,7 +237,8 @@ func (d *decision) stopsRun() bool {
 
 // takesPart reports whether a node is an active member with a bucket, or is about to become one.
 func (d *decision) takesPart(name string) bool {
-	return d.memory.isRunning(returnStep, name) || (!slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil)
+	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
+	return isActiveInABucket || d.memory.isRunning(returnStep, name)
 }
 
 func (f *facts) bucketsOf(name string) []string {
@@ -223,41 +252,59 @@ func (d *decision) isHealing() bool {
 // release lets a node stop. why is the reason for all buckets that it hasn't left, or nil if each
 // has its own.
 func (d *decision) release(n node, why error) {
-	r := release{node: n, isRepeated: n.InRestartWindow && n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)}
-	switch buckets := d.bucketsOf(n.Name); {
-	case buckets == nil:
-	case why != nil:
-		r.problem = fmt.Errorf("%s stays in %s: %w", n.Name, advice.Buckets(buckets), why)
-	default:
-		obstacles := d.leaveObstacles(n.Name)
-		for i, bucket := range buckets {
-			buckets[i] = fmt.Sprintf("in bucket %q: %v", bucket, cmp.Or(obstacles[bucket], errors.New("its failover was refused")))
-		}
-		r.problem = fmt.Errorf("%s stays %s", n.Name, strings.Join(buckets, "; and "))
-	}
-	if r.problem == nil || n.Machine.Stop.BySystemd || d.hasMoved(n.Name) {
+	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
+	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
+	keepsTurn := r.problem == nil || n.Machine.Stop.BySystemd || d.hasMoved(n.Name)
+	if keepsTurn {
 		r.turn = turnKept
 	}
 	d.sendVerdict(r)
 }
 
+// whyStillInBuckets returns an error that names the buckets that a node hasn't left, or nil if the
+// node has left them all. The error gives the argument why as the reason. If why is nil, it gives
+// each bucket's own obstacle instead.
+func (f *facts) whyStillInBuckets(name string, why error) error {
+	buckets := f.bucketsOf(name)
+	if buckets == nil {
+		return nil
+	}
+	if why != nil {
+		return fmt.Errorf("%s stays in %s: %w", name, advice.Buckets(buckets), why)
+	}
+	obstacles := f.leaveObstacles(name)
+	for i, bucket := range buckets {
+		buckets[i] = fmt.Sprintf("in bucket %q: %v", bucket, cmp.Or(obstacles[bucket], errors.New("its failover was refused")))
+	}
+	return fmt.Errorf("%s stays %s", name, strings.Join(buckets, "; and "))
+}
+
 func (n node) isUnchecked() bool { return n.State == cluster.NodeUnknown && n.Problem == "" }
 
+// hasAnnouncedStop reports whether a node has a mark, and its engine hasn't gone away yet.
+func (n node) hasAnnouncedStop() bool { return n.Machine.Stop.ID != "" && !n.Gone() }
+
 // isStopping reports whether a node is about to stop, or is within the time for a restart.
-func (n node) isStopping() bool { return n.InRestartWindow || (n.Machine.Stop.ID != "" && !n.Gone()) }
+func (n node) isStopping() bool { return n.InRestartWindow || n.hasAnnouncedStop() }
 
 // hasRestarted reports whether a node's stop is over, or was called off.
 func (n node) hasRestarted() bool {
-	return (n.State == cluster.NodeUp || n.Starting()) && n.Machine.Reported && n.Machine.Stop.ID == ""
+	isEngineRunning := n.State == cluster.NodeUp || n.Starting()
+	reportsNoMark := n.Machine.Reported && n.Machine.Stop.ID == ""
+	return isEngineRunning && reportsNoMark
 }
 
 // stopChanges returns the nodes whose clean stops have to be stored, because they came without a
 // mark, and those whose stored stops are over.
 func (f *facts) stopChanges() (begun, over []string) {
 	for _, s := range f.Stops {
-		if n := f.member(s.Node); n.Name == "" || (n.State == cluster.NodeUp && n.hasRestarted()) {
+		n := f.member(s.Node)
+		isNotExpectedBack := n.Name == ""
+		isBack := n.State == cluster.NodeUp && n.hasRestarted()
+		if isNotExpectedBack || isBack {
 			over = append(over, s.Node)
 		}
 	}
-	return f.names(func(n node) bool { return addsBack(f.Settings) && n.WasShutDown && f.StoppedAt(n.Name).IsZero() }), over
+	hasUnstoredStop := func(n node) bool { return addsBack(f.Settings) && n.WasShutDown && f.StoppedAt(n.Name).IsZero() }
+	return f.names(hasUnstoredStop), over
 }

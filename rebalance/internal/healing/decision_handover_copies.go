@@ -93,7 +93,8 @@ func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Fa
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
 	shares := map[string][]uint16{}
 	for _, vb := range activesOn(doc, name) {
-		if fit := lists.Keep(lists.Exclude(doc.Map[vb], unfit...), f.Findings[doc.Name][vb].IsGood); len(fit) > 0 {
+		fit := lists.Keep(lists.Exclude(doc.Map[vb], unfit...), f.Findings[doc.Name][vb].IsGood)
+		if len(fit) > 0 {
 			next := slices.MinFunc(fit, func(a, b string) int { return cmp.Compare(len(shares[a]), len(shares[b])) })
 			shares[next] = append(shares[next], vb)
 		}

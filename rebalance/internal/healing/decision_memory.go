@@ -81,9 +81,9 @@ func (k kind) backoff(rounds int) time.Duration {
 	return doubled(2*time.Second, rounds-1, 32*time.Second)
 }
 
-func doubled(delay time.Duration, times int, limit time.Duration) time.Duration {
+func doubled(delay time.Duration, times int, maxDelay time.Duration) time.Duration {
 	for range times {
-		delay = min(2*delay, limit)
+		delay = min(2*delay, maxDelay)
 	}
 	return delay
 }

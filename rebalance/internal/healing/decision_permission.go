@@ -47,18 +47,23 @@ func (n node) isReachable() bool { return n.Connected && !n.Gone() }
 
 // advancePermission takes a call for permission one step further, lets it wait, or answers it.
 func (d *decision) advancePermission(n node, progress *stopProgress) {
-	phase, left, isIn := progress.phase, d.timeLeft(n), d.bucketsOf(n.Name) != nil
-	why := d.objection(n, progress)
-	isLate := left <= 0 || (isIn && left <= phase.timeNeeded())
-	switch refusal := d.handoverRefusal(n); {
+	phase, left := progress.phase, d.timeLeft(n)
+	why, refusal := d.objection(n, progress), d.handoverRefusal(n)
+	isInBuckets := d.bucketsOf(n.Name) != nil
+	isLate := left <= 0 || (isInBuckets && left <= phase.timeNeeded())
+	// If the node can't be reached, its agent may only be restarting, so the call may still wait.
+	cannotHandOver := isInBuckets && refusal != nil && n.isReachable()
+	mayKeepWaiting := phase == stopWaiting && left > windDownTime
+	isComplete := !isInBuckets && progress.hasAwaitedDisks
+	switch {
 	case phase.isInStep():
-		d.awaitsStop = true
-		d.stopsHealing = d.stopsHealing || why != nil || refusal != nil || isLate
+		mustAbort := why != nil || refusal != nil || isLate
+		d.awaitStep(mustAbort)
 	case phase == stopFailed:
 		d.refuse(n, cmp.Or(why, withWayOut(progress.err, callAgain)))
-	case isIn && refusal != nil && n.isReachable():
+	case cannotHandOver:
 		d.refuse(n, withWayOut(refusal, acceptOutage))
-	case why != nil && phase == stopWaiting && left > windDownTime:
+	case why != nil && mayKeepWaiting:
 		d.queued[n.Name] = why
 	case why != nil:
 		d.refuse(n, why)
@@ -66,7 +71,7 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 		d.refuse(n, withWayOut(errors.New("the call has ended"), callAgain))
 	case isLate:
 		d.refuse(n, withWayOut(cmp.Or(progress.err, errNoTime), callAgain))
-	case !isIn && progress.hasAwaitedDisks:
+	case isComplete:
 		d.releaseOnceOut(n, progress)
 	case d.isConfirmed(n, progress):
 		d.offerNextStep(n, phase, progress.hasAwaitedDisks)
@@ -77,12 +82,14 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) {
 	order := d.handoverOrder(n.Name)
 	mayMove := len(order.Buckets) > 0 && (phase == stopWaiting || phase == stopPreempted)
+	isFailedOver := phase == stopLeft || !d.takesPart(n.Name)
 	for _, doc := range named(d.Buckets, d.bucketsOf(n.Name)) {
 		why := d.leaveObstacle(n.Name, doc)
+		movesWillClearIt := mayMove && errors.As(why, new(activesLeftError))
 		switch {
-		case phase == stopLeft, !d.takesPart(n.Name):
+		case isFailedOver:
 			why = errors.New("it is failed over, but the bucket still needs its copies")
-		case mayMove && errors.As(why, new(activesLeftError)):
+		case movesWillClearIt:
 			why = nil
 		}
 		if why != nil {
@@ -121,15 +128,21 @@ func (d *decision) objection(n node, progress *stopProgress) error {
 func (d *decision) otherMembers(n node) (problem error) {
 	var stopping, down []string
 	for _, other := range slices.Concat(d.Nodes, d.Away, d.Out) {
-		// Advisory stops that wait for their turns must not object to the one that goes first.
-		isAnnounced := other.Machine.Stop.ID != "" && !other.Gone() && (n.asksPermission() || !other.needsVerdict())
+		if other.Name == n.Name {
+			continue
+		}
+		// If n's stop is advisory, only the marks of certain stops count. Otherwise the advisory
+		// stops that wait for their turns would be objections to the stop that goes first.
+		markCounts := n.asksPermission() || !other.needsVerdict()
+		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
+		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned
+		hasSilentAgent := other.HasAgent && !other.Connected
 		switch {
-		case other.Name == n.Name:
 		case other.isUnchecked():
 			return errUnchecked
-		case !other.up() || (other.HasAgent && !other.Connected):
+		case !other.up() || hasSilentAgent:
 			down = append(down, other.Name)
-		case isAnnounced, slices.Contains(d.turns, other.Name), other.InRestartWindow, d.Return(other.Name).Planned:
+		case isAboutToStop || isNotBackYet:
 			stopping = append(stopping, other.Name)
 		case other.Problem != "":
 			problem = fmt.Errorf("%s: %s", other.Name, other.Reason)
@@ -146,6 +159,8 @@ func (d *decision) otherMembers(n node) (problem error) {
 
 // otherWork returns what an operator or the manager has yet to finish, or nil.
 func (d *decision) otherWork(n node, progress *stopProgress) error {
+	runYields := d.Run.Automatic() && progress.phase.hasBegun()
+	hasUnfinishedRebalance := d.Retry != "" || (d.Run != "" && !runYields)
 	switch {
 	case d.Maintenance:
 		return errors.New("a maintenance window is open")
@@ -157,7 +172,7 @@ func (d *decision) otherWork(n node, progress *stopProgress) error {
 		return fmt.Errorf("vbuckets of %q are in conflict", d.Conflicts[0])
 	case !n.asksPermission():
 		return nil
-	case d.Retry != "" || (d.Run != "" && !(d.Run.Automatic() && progress.phase.hasBegun())):
+	case hasUnfinishedRebalance:
 		return withWayOut(errors.New("a rebalance has not finished"), letFinish)
 	case progress.phase.hasBegun(): // the manager's own work yields to a handover
 		return nil
@@ -165,10 +180,14 @@ func (d *decision) otherWork(n node, progress *stopProgress) error {
 		return withWayOut(errReturning, callAgain)
 	case d.State != cluster.Idle || d.isHealing():
 		return withWayOut(errors.New("the manager is busy"), letFinish)
-	case d.At.Sub(d.memory.membersChanged) < quietTime && d.canSpareTime(n, progress):
+	case d.haveMembersJustChanged() && d.canSpareTime(n, progress):
 		return withWayOut(errors.New("the members have just changed, so a replacement may be under way"), callAgain)
 	}
 	return nil
+}
+
+func (d *decision) haveMembersJustChanged() bool {
+	return d.At.Sub(d.memory.membersChanged) < quietTime
 }
 
 // missingReplicas names a bucket that has fewer complete copies than the members could hold, or
@@ -189,7 +208,8 @@ func (f *facts) missingReplicas(name string) error {
 			}
 			return copies < min(len(c), len(f.Members))
 		}
-		if slices.ContainsFunc(doc.Map, isShort) || len(lists.Exclude(f.Refilling[doc.Name], name)) > 0 {
+		isRefillingElsewhere := len(lists.Exclude(f.Refilling[doc.Name], name)) > 0
+		if isRefillingElsewhere || slices.ContainsFunc(doc.Map, isShort) {
 			return fmt.Errorf("replicas of %q have yet to be restored", doc.Name)
 		}
 	}
@@ -215,14 +235,17 @@ func (f *facts) surveyed(n node, progress *stopProgress) error {
 		Node: n.Name, HasBegun: progress.phase.hasBegun(),
 		IsOut: slices.Contains(f.FailedOver, n.Name) || f.Expects(n.Name) || slices.Contains(f.FailbackNodes(), n.Name),
 	}
-	switch unmet := conditions.Obstacles(f.Survey.Status, caller); {
-	case len(unmet) == 0, f.Survey.At.IsZero():
+	unmet := conditions.Obstacles(f.Survey.Status, caller)
+	hasSurvey := !f.Survey.At.IsZero()
+	if !hasSurvey || len(unmet) == 0 {
 		return nil
-	case unmet[0].Condition == cluster.Balanced && unmet[0].VBuckets > 0:
-		return withWayOut(errors.New(unmet[0].Reason), rebalanceFirst)
-	default:
-		return errors.New(unmet[0].Reason)
 	}
+	first := unmet[0]
+	needsRebalance := first.Condition == cluster.Balanced && first.VBuckets > 0
+	if needsRebalance {
+		return withWayOut(errors.New(first.Reason), rebalanceFirst)
+	}
+	return errors.New(first.Reason)
 }
 
 // isOnMachineOf reports whether a member's engine or agent is on one of the hosts.
@@ -247,20 +270,23 @@ func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
 	var why error
 	if n.needsVerdict() && r.problem == nil {
-		if why = d.objection(n, progress); why == nil && !d.isConfirmed(n, progress) {
+		why = d.objection(n, progress)
+		awaitsConfirmation := why == nil && !d.isConfirmed(n, progress)
+		if awaitsConfirmation {
 			if d.timeLeft(n) > releaseTime {
-				return
+				return // a later decision answers
 			}
 			why = withWayOut(errors.New("the other machines have not confirmed in time that they are up"), callAgain)
 		}
 	}
+	grantsPermission := why == nil && r.problem == nil && n.asksPermission()
 	switch {
 	case why != nil && n.asksPermission():
 		d.refuse(n, why)
 		return
 	case why != nil:
 		r.problem = fmt.Errorf("%s has handed over, but should not stop now: %w. %s", n.Name, why, wayOutOf(why))
-	case r.problem == nil && n.asksPermission():
+	case grantsPermission:
 		d.awaitsStop = true
 	}
 	d.releases = append(d.releases, r)
@@ -303,13 +329,15 @@ func wayOutOf(why error) string {
 // observeMembers sets m.membersChanged.
 func (m *memory) observeMembers(f *facts) {
 	voters, before := len(f.Survey.Voters), len(m.last.Survey.Voters)
-	isSame := len(f.Members) == len(m.last.Members) && (voters == before || min(voters, before) == 0)
+	hasOtherVoters := voters != before && min(voters, before) > 0 // without a survey, there are no voters to compare
+	hasChanged := len(f.Members) != len(m.last.Members) || hasOtherVoters
+	isNewLeader := m.last.At.IsZero()
 	switch {
-	case m.last.At.IsZero():
+	case isNewLeader:
 		if f.At.Sub(f.MembersChanged).Abs() < longestReplacement {
 			m.membersChanged = f.At
 		}
-	case !isSame && slices.ContainsFunc(f.Marked, node.asksPermission):
+	case hasChanged && slices.ContainsFunc(f.Marked, node.asksPermission):
 		m.membersChanged, f.HasNewMembers = f.At, true
 	}
 }

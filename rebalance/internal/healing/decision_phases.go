@@ -16,17 +16,17 @@ import (
 type stopPhase string
 
 const (
-	stopWaiting    stopPhase = "waiting"    // no step has begun
-	stopMoving     stopPhase = "moving"     // the actives are moving
-	stopPreempted  stopPhase = "preempted"  // the moves were interrupted, and may resume
-	stopMoved      stopPhase = "moved"      // the moves have ended
-	stopPersisting stopPhase = "persisting" // the other nodes are writing to their disks
-	stopLeaving    stopPhase = "leaving"    // the node is being failed over
-	stopLeft       stopPhase = "left"       // clients are fetching the map without the node
-	stopFailed     stopPhase = "failed"     // a step has failed
-	stopReleasing  stopPhase = "releasing"  // the final answer is on its way
-	stopUntold     stopPhase = "untold"     // the final answer has to be sent again
-	stopReleased   stopPhase = "released"
+	stopWaiting     stopPhase = "waiting"     // no step has begun
+	stopMoving      stopPhase = "moving"      // the actives are moving
+	stopPreempted   stopPhase = "preempted"   // the moves were interrupted, and may resume
+	stopMoved       stopPhase = "moved"       // the moves have ended
+	stopPersisting  stopPhase = "persisting"  // the other nodes are writing to their disks
+	stopLeaving     stopPhase = "leaving"     // the node is being failed over
+	stopLeft        stopPhase = "left"        // clients are fetching the map without the node
+	stopFailed      stopPhase = "failed"      // a step has failed
+	stopReleasing   stopPhase = "releasing"   // the final answer is on its way
+	stopUndelivered stopPhase = "undelivered" // the final answer has to be sent again
+	stopReleased    stopPhase = "released"
 )
 
 func (p stopPhase) hasBegun() bool { return p != stopWaiting }
@@ -44,7 +44,7 @@ func (p stopPhase) timeNeeded() time.Duration {
 
 // isDecided reports whether the final answer has been chosen. No step follows it.
 func (p stopPhase) isDecided() bool {
-	return p == stopReleasing || p == stopUntold || p == stopReleased
+	return p == stopReleasing || p == stopUndelivered || p == stopReleased
 }
 
 type stopEvent int
@@ -83,8 +83,8 @@ var stopTransitions = map[stopEvent]struct {
 	leavePreempted: {[]stopPhase{stopWaiting, stopLeaving}, stopMoved},
 	leaveEnded:     {[]stopPhase{stopWaiting, stopLeaving}, stopLeft},
 	stepFailed:     {[]stopPhase{stopWaiting, stopMoving, stopLeaving}, stopFailed},
-	answerSent:     {[]stopPhase{stopWaiting, stopPreempted, stopMoved, stopLeft, stopFailed, stopUntold}, stopReleasing},
-	answerFailed:   {[]stopPhase{stopReleasing}, stopUntold},
+	answerSent:     {[]stopPhase{stopWaiting, stopPreempted, stopMoved, stopLeft, stopFailed, stopUndelivered}, stopReleasing},
+	answerFailed:   {[]stopPhase{stopReleasing}, stopUndelivered},
 	answerEnded:    {[]stopPhase{stopReleasing}, stopReleased},
 }
 
@@ -131,7 +131,8 @@ func (p *stopProgress) handleBegin(s *step) {
 	if !p.hasTurn() {
 		p.doubt = s.basis.missingReplicas(s.nodes[0])
 	}
-	if s.kind == leaveStep && p.kind == handover.Advisory && !p.hasAwaitedDisks {
+	leavesWithoutDisks := s.kind == leaveStep && !p.hasAwaitedDisks
+	if leavesWithoutDisks && p.kind == handover.Advisory {
 		p.doubt = cmp.Or(p.doubt, withWayOut(errors.New("its last writes may not be on the other nodes' disks"), callAgain))
 	}
 	p.handle(map[kind]stopEvent{handoverStep: movesBegan, persistStep: persistBegan, leaveStep: leaveBegan}[s.kind])
@@ -143,16 +144,17 @@ func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time)
 		return
 	}
 	p.endedAt = now
+	isPreempted := errors.Is(err, errPreempted)
 	switch {
 	case s.kind == persistStep:
-		if p.phase == stopPersisting && !errors.Is(err, errPreempted) {
+		if p.phase == stopPersisting && !isPreempted {
 			p.hasAwaitedDisks = true
 			if err != nil {
 				p.doubt = withWayOut(err, callAgain)
 			}
 		}
 		p.handle(persistEnded)
-	case err != nil && !errors.Is(err, errPreempted):
+	case err != nil && !isPreempted:
 		p.handle(stepFailed)
 		p.err = err
 	case s.kind == leaveStep && err == nil:
@@ -176,7 +178,9 @@ func (p *stopProgress) handleRelease(r release, now time.Time) {
 // continuesWith reports whether a mark belongs to this stop. A new call joins a handover that is
 // under way, or the wait of a call of its own kind.
 func (p *stopProgress) continuesWith(mark handover.Stop) bool {
-	return p.id == mark.ID || (!p.phase.isDecided() && (p.phase.hasBegun() || p.kind == mark.Kind))
+	isSameCall := p.id == mark.ID
+	canJoin := !p.phase.isDecided() && (p.phase.hasBegun() || p.kind == mark.Kind)
+	return isSameCall || canJoin
 }
 
 // observeMarks keeps an entry in m.stops for each mark.

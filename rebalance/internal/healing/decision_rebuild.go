@@ -66,7 +66,8 @@ func (d *decision) offerRebuild() {
 		return
 	}
 	free, blocked := unobstructed(d.Buckets, d.rebuildObstacle)
-	if d.rebuildBlocked = blocked; blocked == nil && d.awaitsStop {
+	d.rebuildBlocked = blocked
+	if blocked == nil && d.awaitsStop {
 		d.rebuildBlocked = errors.New("a node is stopping")
 	}
 	s := d.memory.nextAttempt(subject{kind: rebuildStep}, func(failed round) *step {
@@ -148,12 +149,12 @@ func (f *facts) rebuildOf(docs []store.BucketDoc, failed []planner.Copy) *step {
 
 // rebuildObstacle returns why a bucket's rebuild has to wait, or nil.
 func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
-	limit := cmp.Or(d.rebuildAt(), d.At).Add(rebuildYields)
+	waitUntil := cmp.Or(d.rebuildAt(), d.At).Add(rebuildYields)
 	for _, r := range d.returns {
 		switch {
 		case r.step == nil || !slices.Contains(r.step.order.Returning[doc.Name], r.Node):
-		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(limit)): // a warm-up may take hours
-		case r.Running, r.Obstacle == "" && !r.At.After(limit):
+		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(waitUntil)): // a warm-up may take hours
+		case r.Running, r.Obstacle == "" && !r.At.After(waitUntil):
 			return fmt.Errorf("%s is back, and %w", r.Node, errReturnIsFaster)
 		}
 	}

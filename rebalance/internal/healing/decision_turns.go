@@ -42,7 +42,8 @@ const (
 
 // isMarked reports whether a node's mark still counts. Its agent may be unable to withdraw it.
 func (f *facts) isMarked(n node) bool {
-	if n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero() {
+	isStopExpected := n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero()
+	if isStopExpected {
 		return f.timeLeft(n) >= -handover.Expiry
 	}
 	return f.timeLeft(n) >= -givenUpExpiry
@@ -52,15 +53,18 @@ func (f *facts) isMarked(n node) bool {
 // the node's previous call would have lasted, because that caller may be stopping the engine.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
-	return slices.Contains(last.turns, name) || (!stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry)
+	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
+	return slices.Contains(last.turns, name) || hasRecentStop
 }
 
 // handoverRefusal returns why a node must stop without a handover, or nil.
 func (f *facts) handoverRefusal(n node) error {
-	switch old := f.names(func(n node) bool { return n.HasOldAgent }); {
+	old := f.names(func(n node) bool { return n.HasOldAgent })
+	isKnownNotUp := !n.up() && !n.isUnchecked()
+	switch {
 	case !handsOver(f.Settings):
 		return errors.New("handovers are off: they need automatic failover with hand_over and add_back_after")
-	case !n.up() && !n.isUnchecked():
+	case isKnownNotUp:
 		return fmt.Errorf("%s is not up", n.Name)
 	case len(old) > 0: // their engines could stop during the moves, without asking first
 		return fmt.Errorf("some agents are older than 0.9: %s", strings.Join(old, ", "))
@@ -72,14 +76,16 @@ func (f *facts) handoverRefusal(n node) error {
 
 // blockage returns why a handover can't begin yet, or nil.
 func (d *decision) blockage(n node) error {
-	switch ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry); {
+	ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry)
+	isOperatorsRun := run.Resumes()
+	switch {
 	case len(ahead) > 0:
 		return notBackYet(ahead)
 	case slices.ContainsFunc(d.Nodes, node.isUnchecked):
 		return errUnchecked
 	case run == rebalancer.KeepCopy: // only that run knows the operator's choice
 		return errors.New("keep-copy has not finished")
-	case run.Resumes() && !*d.Settings.StopRebalance:
+	case isOperatorsRun && !*d.Settings.StopRebalance:
 		return errors.New("a rebalance has not finished, and stop_rebalance is off")
 	}
 	return d.clusterRefusal(nil)
@@ -102,7 +108,10 @@ func notBackYet(nodes []string) error {
 func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
-		isAhead := slices.Contains(d.turns, other.Name) || (hasBegun && !other.hasRestarted() && !n.InRestartWindow)
+		isStillStopping := hasBegun && !other.hasRestarted()
+		// If n has a recently stored stop too, the two nodes must not wait for each other.
+		hasBegunFirst := isStillStopping && !n.InRestartWindow
+		isAhead := slices.Contains(d.turns, other.Name) || hasBegunFirst
 		if other.Name != n.Name && isAhead {
 			names = append(names, other.Name)
 		}
@@ -120,16 +129,12 @@ func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 // recovery returns what the cluster is still recovering from, or nil.
 func (d *decision) recovery(n node) error {
 	docs := named(d.Buckets, d.bucketsOf(n.Name))
-	var booting []string
-	for _, r := range d.returns {
-		if p := d.Return(r.Node); p.Planned && !r.Manual && p.Node != n.Name && d.At.Sub(d.Dates.of(p.Since)) < slowestBoot {
-			booting = append(booting, p.Node)
-		}
-	}
+	unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name)
+	booting := lists.Exclude(d.bootingNodes(), n.Name)
 	awaitsReplicas := func(doc store.BucketDoc) bool { return d.getsReplicas(doc) && d.handoverObstacle(n.Name, doc) != nil }
 	released := d.names(func(other node) bool { return d.hasReached(other, stopPhase.isDecided) })
 	restart := d.restartUnderWay(docs)
-	switch unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name); {
+	switch {
 	case len(unhealthy) > 0:
 		return notAllUp(unhealthy)
 	case len(released) > 0:
@@ -148,12 +153,26 @@ func (d *decision) recovery(n node) error {
 	return nil
 }
 
+// bootingNodes returns the nodes that have handed over less than [slowestBoot] ago, and that are
+// expected to return without an operator's help.
+func (d *decision) bootingNodes() (names []string) {
+	for _, r := range d.returns {
+		pending := d.Return(r.Node)
+		isRecent := d.At.Sub(d.Dates.of(pending.Since)) < slowestBoot
+		if pending.Planned && isRecent && !r.Manual {
+			names = append(names, pending.Node)
+		}
+	}
+	return names
+}
+
 // isReturnUnderWay reports whether a return is running, or about to start or to be recorded.
 func (d *decision) isReturnUnderWay() bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
 		n := d.member(r.Node)
 		isDue := r.step != nil && !d.At.Before(r.At)
-		return r.Running || isDue || (n.InRestartWindow && n.hasRestarted()) || d.Unsettled
+		hasJustRestarted := n.InRestartWindow && n.hasRestarted()
+		return r.Running || isDue || hasJustRestarted || d.Unsettled
 	})
 }
 
@@ -180,7 +199,8 @@ func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 // getsReplicas reports whether running or pending work may fill a bucket's empty slots.
 func (d *decision) getsReplicas(doc store.BucketDoc) bool {
 	mayReturn := slices.ContainsFunc(d.returns, func(r plannedReturn) bool { return !r.Manual })
-	return planner.LacksReplicas(doc) && (d.State != cluster.Idle || mayReturn || !d.rebuildAt().IsZero())
+	isBusy, isRebuildPending := d.State != cluster.Idle, !d.rebuildAt().IsZero()
+	return planner.LacksReplicas(doc) && (isBusy || mayReturn || isRebuildPending)
 }
 
 // canSpareTime reports whether a stop has more left than it reserves for its handover: half of its
@@ -191,7 +211,8 @@ func (f *facts) canSpareTime(n node, progress *stopProgress) bool {
 
 // hasMoved reports whether a handover has taken anything from a node.
 func (f *facts) hasMoved(name string) bool {
-	if f.Return(name).Planned && slices.Contains(f.FailedOver, name) {
+	hasLeft := f.Return(name).Planned && slices.Contains(f.FailedOver, name)
+	if hasLeft {
 		return true
 	}
 	return slices.ContainsFunc(f.Failbacks, func(p catalog.Failback) bool {

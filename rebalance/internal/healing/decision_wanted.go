@@ -38,9 +38,9 @@ func (d *decision) offerUrgently(s *step) {
 }
 
 func (d *decision) offerAddresses() {
-	hasMoved := func(m member) bool { return m.hasNewAddress() && d.Goal.Silent[m.Name] == nil }
-	switch moved := d.Goal.names(hasMoved); {
-	case d.Goal.has(func(m member) bool { return hasMoved(m) && !m.isUp() }):
+	answersAtNewAddress := func(m member) bool { return m.hasNewAddress() && d.Goal.Silent[m.Name] == nil }
+	switch moved := d.Goal.names(answersAtNewAddress); {
+	case d.Goal.has(func(m member) bool { return answersAtNewAddress(m) && !m.isUp() }):
 		d.offerUrgently(&step{kind: followStep, nodes: moved, ignoresMaintenance: true})
 	case moved != nil:
 		d.offer(&step{kind: followStep, nodes: moved})

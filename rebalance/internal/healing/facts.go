@@ -42,7 +42,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		}
 		isActive := m.Membership == cluster.Active
 		n.Loading = !isActive && f.Expects(m.Name) && s.Warmups.Of(m.Name) != ""
-		if f.add(n, isActive, s.latestDecision()); isActive {
+		f.add(n, isActive, s.latestDecision())
+		if isActive {
 			continue
 		}
 		names := func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }
@@ -89,7 +90,8 @@ func (f *facts) add(n node, isActive bool, last *decision) {
 	if f.isMarked(n) {
 		f.Marked = append(f.Marked, n)
 	}
-	if !f.isMarked(n) || (n.asksPermission() && !f.hasTurn(n.Name, last)) {
+	onlyWaitsForPermission := n.asksPermission() && !f.hasTurn(n.Name, last)
+	if !f.isMarked(n) || onlyWaitsForPermission {
 		n.Machine.Stop.ID = ""
 	}
 	switch {

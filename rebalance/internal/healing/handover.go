@@ -34,11 +34,14 @@ type releaseEnded struct {
 
 // serveStops stores clean stops, and answers the marked nodes.
 func (p *process) serveStops(c *actors.Context, d *decision) {
-	if begun, over := d.stopChanges(); len(p.edits) == 0 && len(begun)+len(over) > 0 {
+	begun, over := d.stopChanges()
+	isSaving := len(p.edits) > 0 // the queued edits may already have these changes
+	if !isSaving && len(begun)+len(over) > 0 {
 		p.record(c, func(h *catalog.Healing) {
 			for _, name := range begun {
 				h.SetStop(name, d.At)
-				if handsOver(d.Settings) && d.member(name).Machine.Stop.ID == "" {
+				hasSkippedHandover := handsOver(d.Settings) && d.member(name).Machine.Stop.ID == ""
+				if hasSkippedHandover {
 					h.AddDeclined(name, d.At, name+" was stopped, and the leader has no request for a handover from it")
 				}
 			}
@@ -57,7 +60,9 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		progress := p.memory.stops[r.node.Name]
 		progress.handleRelease(r, d.At)
 		c.Go(func(ctx context.Context) any {
-			if p.release(ctx, d.facts, r) != nil && r.node.Connected && d.At.Before(r.node.Machine.Stop.Deadline) {
+			err := p.release(ctx, d.facts, r)
+			isWorthRepeating := r.node.Connected && d.At.Before(r.node.Machine.Stop.Deadline)
+			if err != nil && isWorthRepeating {
 				return releaseEnded{progress, answerFailed}
 			}
 			return releaseEnded{progress, answerEnded}
@@ -68,7 +73,8 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		if why := d.queued[name]; why != nil {
 			progress.err, a.Queued = why, why.Error()
 		}
-		if progress.phase != stopReleased && d.At.Sub(progress.answered) >= pollInterval {
+		isInterimAnswerDue := progress.phase != stopReleased && d.At.Sub(progress.answered) >= pollInterval
+		if isInterimAnswerDue {
 			progress.answered = d.At
 			c.Go(func(ctx context.Context) any {
 				_ = p.answer(ctx, name, a) // it is repeated, and the node reports a long silence
@@ -92,7 +98,10 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	}
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err)
-		if r.problem == nil && r.node.asksPermission() && errors.Is(err, errTurnNotStored) { // any other node would stop anyway
+		// Only a permission is withdrawn, because the other kinds of stop may go ahead whatever the
+		// answer is.
+		grantsPermission := r.problem == nil && r.node.asksPermission()
+		if grantsPermission && errors.Is(err, errTurnNotStored) {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)
 		}
 	}
@@ -118,7 +127,8 @@ func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error
 	if err != nil {
 		err = fmt.Errorf("%w: %w", errTurnNotStored, err)
 	}
-	if n.asksPermission() && r.turn != turnKept { // no stop follows
+	isRefusedPermission := n.asksPermission() && r.turn != turnKept
+	if isRefusedPermission { // the engine won't stop, so its branches aren't needed
 		return err
 	}
 	return errors.Join(err, s.recordBranches(ctx))
@@ -137,7 +147,8 @@ func (s *Service) recordBranches(ctx context.Context) error {
 	}
 	err = polls.Wait()
 	wasInterrupted := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Target != nil })
-	if wasInterrupted && s.Snapshot().State == cluster.Idle && !s.Maintenance.On() { // the repair needs all nodes
+	mayRepair := s.Snapshot().State == cluster.Idle && !s.Maintenance.On()
+	if wasInterrupted && mayRepair { // the repair needs all nodes, so it must run before the engine stops
 		_, failed := s.Orchestrator.Repair(ctx)
 		err = errors.Join(err, failed)
 	}
@@ -165,7 +176,8 @@ func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 	defer cancel()
 	var waits task.ErrGroup
 	for _, doc := range f.Buckets {
-		if catalog.Needs(doc, name) && f.leaveObstacle(name, doc) == nil {
+		willLeave := catalog.Needs(doc, name) && f.leaveObstacle(name, doc) == nil
+		if willLeave {
 			waits.Go(func() error { return s.Janitor.AwaitInherited(ctx, doc, next.nodes) })
 		}
 		if next.kind == persistStep {
@@ -195,7 +207,8 @@ func (s *Service) leave(ctx context.Context, next *step) error {
 	if err := cmp.Or(err, p.refusal()); err != nil {
 		return err
 	}
-	if len(p.waiting) > 0 && f.member(name).asksPermission() { // it would be refused afterwards
+	staysInABucket := len(p.waiting) > 0
+	if staysInABucket && f.member(name).asksPermission() { // the call would be refused after a partial failover
 		return p.waiting
 	}
 	p.isHandover = true

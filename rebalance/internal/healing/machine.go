@@ -53,11 +53,11 @@ type machine struct {
 	disks  disks
 
 	// checking means that a check is running. checked lists the nodes of the last check, next is
-	// when to repeat that check, and pause is the next backoff interval.
+	// when to repeat that check, and interval is the next backoff interval.
 	checking bool
 	checked  []string
 	next     time.Time
-	pause    time.Duration
+	interval time.Duration
 	// decision is nil if no node has been down for too long.
 	decision *cluster.AutoFailoverDecision
 }
@@ -105,7 +105,7 @@ func (m *machine) observe(f *facts) (check []string) {
 	}
 	switch {
 	case !slices.Equal(nodes, m.checked):
-		m.pause = pollInterval
+		m.interval = pollInterval
 	case f.At.Before(m.next):
 		return nil
 	}
@@ -189,8 +189,8 @@ func (m *machine) dueAt() time.Time {
 			first = at
 		}
 	}
-	if limit := first.Add(after); limit.Before(all) {
-		return latest(limit, m.returned.Add(min(steady, after)))
+	if cutoff := first.Add(after); cutoff.Before(all) {
+		return latest(cutoff, m.returned.Add(min(steady, after)))
 	}
 	return all
 }
@@ -248,7 +248,7 @@ func (m *machine) wait() time.Duration {
 func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {
-		m.next, m.pause = now.Add(m.pause), min(2*m.pause, maxCheckInterval)
+		m.next, m.interval = now.Add(m.interval), min(2*m.interval, maxCheckInterval)
 		if err != nil {
 			p = plan{nodes: nodes}
 		}

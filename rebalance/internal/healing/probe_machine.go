@@ -32,8 +32,10 @@ func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
 		if (n.Connected && n.Problem != cluster.NodeNoAgent) || !n.HasAgent {
 			continue
 		}
-		// A single witness may have a fault in its own network.
-		if f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name); len(f.Nodes[i].Witnesses) > 1 || f.Buckets == nil {
+		f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name)
+		// A single witness isn't enough, because the fault may be in that witness's own network.
+		hasEnoughWitnesses := len(f.Nodes[i].Witnesses) > 1
+		if hasEnoughWitnesses || f.Buckets == nil {
 			continue
 		}
 		probe := cmp.Or((*p)[n.Name], new(probe))

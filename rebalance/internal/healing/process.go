@@ -361,7 +361,8 @@ func (p *process) handleRunEvent(c *actors.Context, run orchestrator.RunEvent) {
 
 // record queues an edit. Edits are stored in order, in the background.
 func (p *process) record(c *actors.Context, edit func(*catalog.Healing)) {
-	if p.edits = append(p.edits, edit); len(p.edits) == 1 {
+	p.edits = append(p.edits, edit)
+	if len(p.edits) == 1 {
 		p.save(c)
 	}
 }

@@ -214,7 +214,7 @@ func (s *Service) Failbacks() []string {
 
 // Stopping returns [cluster.Status].Stopping.
 func (s *Service) Stopping() []string {
-	return s.latestDecision().names(func(n node) bool { return n.Machine.Stop.ID != "" && !n.Gone() })
+	return s.latestDecision().names(node.hasAnnouncedStop)
 }
 
 // Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they
