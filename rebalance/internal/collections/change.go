@@ -12,19 +12,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Bucket is the store and the nodes of one bucket. The caller of [Settle] and [Change] must have
-// the bucket's turn.
+// Bucket gives access to one bucket's record in the store, and to its nodes. The caller of [Settle]
+// or [Change] must hold the bucket's collections lock.
 type Bucket interface {
 	// Load returns the stored record, and the bucket's servers.
 	Load(ctx context.Context) (r Record, servers []string, err error)
 	// Save replaces the record. It fails with [ErrOvertaken] if the record or the servers have
 	// changed since the last Load or Save.
 	Save(ctx context.Context, record []byte) error
-	// Read returns the nodes that answer, in the order of their first active vbuckets, and the
-	// errors of the others.
+	// Read reads the nodes' manifests. It returns the nodes that answer, and the errors of the
+	// others. The nodes are ordered by their lowest active vbucket, and nodes without an active
+	// come last.
 	Read(ctx context.Context, r Record) (answered []Node, unread error)
-	// Write makes the writes in parallel, and returns the errors by node. If a node refuses, its
-	// error is [ErrOvertaken] if its manifest has changed, and otherwise a *[NodeRefusal].
+	// Write makes the writes in parallel, and returns the errors by node. If a node refuses a write
+	// because its manifest has changed since it was read, the error is [ErrOvertaken]. Any other
+	// refusal is a *[NodeRefusal].
 	Write(ctx context.Context, writes []Write) map[string]error
 }
 
@@ -44,21 +46,25 @@ func (e *NodeRefusal) Error() string {
 }
 
 const (
-	// QueueTimeout is how long a change may wait for its bucket's turn. ChangeTimeout also covers
-	// the change itself, and is shorter than the 75 s that SDKs wait.
-	QueueTimeout  = 45 * time.Second
+	// QueueTimeout is how long a change may wait for the bucket's collections lock.
+	QueueTimeout = 45 * time.Second
+	// ChangeTimeout covers both the wait for the lock and the change itself. It is shorter than the
+	// 75 s that SDKs wait for an answer.
 	ChangeTimeout = QueueTimeout + 20*time.Second
 
 	// maxRounds is how often a write is tried if another writer keeps overtaking it.
 	maxRounds = 50
 )
 
-// round is one reading of a bucket, and what has been done about it.
+// round is one attempt to read a bucket's record and nodes, and to update them. Its facts begin as
+// what was read, and are kept up to date as the attempt stores the record and writes to the
+// servers.
 type round struct {
 	facts
 
 	bucket Bucket
-	// allServers also has those that haven't answered. unread says why they haven't.
+	// allServers names all of the bucket's servers, including those that haven't answered. The
+	// field unread has the errors of the nodes that couldn't be read.
 	allServers []string
 	unread     error
 }
@@ -87,7 +93,8 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	return r, nil
 }
 
-// Current returns the manifest that [Settle] would store. It needs no turn.
+// Current returns the manifest that [Settle] would store. It changes nothing, so the caller doesn't
+// need the bucket's collections lock.
 func Current(ctx context.Context, b Bucket) (Manifest, error) {
 	r, err := read(ctx, b)
 	if err != nil {
@@ -104,7 +111,8 @@ func Settle(ctx context.Context, b Bucket) error {
 	return err
 }
 
-// settle is Settle, and also undoes the edit of a plan unless that is nil.
+// settle implements [Settle], and returns its last round. If the argument undone isn't nil, settle
+// also takes back the edit of that plan.
 func settle(ctx context.Context, b Bucket, undone *plan) (r *round, err error) {
 	for range maxRounds {
 		if r, err = read(ctx, b); err != nil {
@@ -141,9 +149,15 @@ func (r *round) save(ctx context.Context, next Record) error {
 	return nil
 }
 
-// send makes the writes, and records which servers have the manifest. The first node is asked
-// alone, because direct writers begin there too: whoever loses a race then has written nowhere. If
-// it refuses a tentative manifest, or has a newer one, send stops and reports that it was rejected.
+// send makes the writes, and records which servers have the manifest. During a conflict, it only
+// makes the writes of [facts.writesAfterRestart].
+//
+// The first node is written before all others, because direct writers begin at that node too. So a
+// writer that loses a race has changed no node yet.
+//
+// The result rejected means that send has stopped after the first node. It stops if another writer
+// has changed that node's manifest. If the argument tentative is set, which means that the change
+// can still be undone, send also stops if that node refuses the manifest.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
 		r.bucket.Write(ctx, r.writesAfterRestart()) // the next round repeats any write that fails
@@ -190,15 +204,20 @@ func incomplete(err error) error {
 	return fmt.Errorf("%w: %w", ErrIncomplete, err)
 }
 
-// Guard calls commit if next may replace the stored manifest, and returns its error.
+// Guard decides whether the manifest next may replace the stored manifest. If so, it calls commit,
+// which makes the change, and returns commit's error. Otherwise it returns why the change is
+// refused.
 type Guard func(next Manifest, commit func() error) error
 
 // Unguarded is the [Guard] that allows everything.
 func Unguarded(_ Manifest, commit func() error) error { return commit() }
 
-// Change applies an edit to the bucket's current manifest, and returns the new uid. If the error
-// wraps [ErrIncomplete], the change is made all the same. After a *[RefusedError] it is not, and
-// after any other error it may be.
+// Change applies an edit to the bucket's current manifest, and returns the new uid. The error says
+// whether the change was made:
+//
+//   - If it wraps [ErrIncomplete], the change was made, but some nodes only get it later.
+//   - If it is a *[RefusedError], the change was not made.
+//   - After any other error, the change may or may not have been made.
 func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, err error) {
 	r, err := settle(ctx, b, nil)
 	for range maxRounds {
@@ -231,7 +250,9 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 	return 0, ErrOvertaken
 }
 
-// commit stores a plan, and sends it. It returns the plan if that has to be undone.
+// commit stores a plan's record, and makes the plan's writes. If the change has to be undone,
+// because a node has refused it or another writer was faster, commit returns the plan as the result
+// undone.
 func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	if err := r.save(ctx, p.record); err != nil {
 		return nil, err

@@ -10,12 +10,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Conflict is an ID with two names, or a name with two IDs. No manifest can have both versions, and
-// engines can't rename or renumber, so at least one has to be dropped. Only the first may have been
-// dropped already.
+// Conflict is a pair of entries that can't both exist. There are two kinds:
 //
-// A conflict may also consist of a scope that servers have dropped, and a collection in it that
-// other servers have. The scope can't be given back, so the collection has to be dropped.
+//   - The entries have the same ID but different names, or the same name but different IDs. No
+//     manifest can have both, and engines can't rename or renumber an entry. So at least one of
+//     them has to be dropped.
+//   - The first entry is a scope that some servers have dropped, and the second is a collection in
+//     that scope that other servers have. A dropped scope can't be given back to a server, so the
+//     collection has to be dropped.
+//
+// The first entry may have been dropped already, but the second always still exists.
 type Conflict [2]Version
 
 // Version is an entry on which the store and the servers disagree, such as one side of a
@@ -24,10 +28,12 @@ type Version struct {
 	Key
 
 	MaxTTL int64 `json:"max_ttl,omitempty"`
-	// Nodes are the servers that have it, or had it when they last answered. It is empty if only
-	// the store does.
+	// Nodes are the servers that have the entry, or had it when they last answered. The list is
+	// empty if only the store has the entry. For a dropped entry, it names the servers that once
+	// had it.
 	Nodes []string `json:"nodes,omitempty"`
-	// Dropped means that it only counts because its nodes can't use its ID again.
+	// Dropped means that the entry no longer exists. It still matters, because the servers in Nodes
+	// must never get its ID again.
 	Dropped bool `json:"dropped,omitempty"`
 }
 
@@ -47,8 +53,10 @@ func (c *Conflict) Error() string {
 // HasDroppedScope reports whether the conflict is between a dropped scope and a collection in it.
 func (c *Conflict) HasDroppedScope() bool { return c[0].IsScope() && !c[1].IsScope() }
 
-// CanKeep reports whether the version at index i stays if the other one is dropped. It doesn't if a
-// server has had the other under the same ID, or if the other is its scope.
+// CanKeep reports whether dropping the other entry resolves the conflict, so that the entry at
+// index i can stay. That is not so if both entries have the same ID and a server has had the other
+// entry, because that server must never get the ID again. Nor can an entry stay if it, or its
+// scope, has been dropped.
 func (c *Conflict) CanKeep(i int) bool {
 	own, other := c[i], c[1-i]
 	if own.Dropped || c.HasDroppedScope() {
@@ -59,9 +67,10 @@ func (c *Conflict) CanKeep(i int) bool {
 	return hasDifferentID || isOtherOnlyStored
 }
 
-// LostWithout returns an entry that would lose documents if the servers in staying took over the
-// actives of those in leaving: a copy that becomes active drops what its node's manifest lacks.
-// There only is one during a conflict.
+// LostWithout returns an entry whose documents would be lost if the servers in the argument staying
+// took over the actives of the servers in the argument leaving. When a copy becomes active, it
+// drops the collections that its node's manifest lacks. So an entry is at risk if a leaving server
+// has it and a staying server doesn't. The record only lists such entries during a conflict.
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
@@ -81,7 +90,8 @@ func (v Version) where() string {
 	return "on " + strings.Join(v.Nodes, ", ")
 }
 
-// number is an ID with its namespace.
+// number is an ID together with the kind of entry that it belongs to. Scopes and collections are
+// numbered separately, so an ID by itself is ambiguous.
 type number struct {
 	isScope bool
 	id      uint32
@@ -107,8 +117,10 @@ func (m Manifest) renamedIn(next Manifest) []Key {
 	})
 }
 
-// firstConflict returns nil if m is a valid manifest that reuses no server's ID. Scopes come first,
-// because dropping a scope also resolves the conflicts of its collections.
+// firstConflict returns the first conflict in m, or nil. There is a conflict if two entries of m
+// share a name or an ID, or if m uses an ID that a server has had under another name. Scopes are
+// checked before collections, because dropping a scope also resolves the conflicts of its
+// collections.
 func (f facts) firstConflict(m Manifest) *Conflict {
 	byName, byNumber := map[string]Key{}, map[number]Key{}
 	for _, k := range m.Keys() {
@@ -128,8 +140,8 @@ func (f facts) firstConflict(m Manifest) *Conflict {
 	return nil
 }
 
-// conflictOfScope returns the conflict of the first collection of m whose scope is among those that
-// servers have dropped, or nil.
+// conflictOfScope looks for a collection in m whose scope some servers have dropped. It returns the
+// conflict between the first such collection and its scope, or nil. droppedScopes is as in [merge].
 func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conflict {
 	for _, k := range m.Keys() {
 		if servers := droppedScopes[k.scope()]; len(servers) > 0 && !k.IsScope() {
@@ -139,8 +151,9 @@ func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conf
 	return nil
 }
 
-// predecessors returns the dropped entries whose IDs have other names in m, with the servers on
-// which m would reuse them.
+// predecessors returns the dropped entries whose IDs m uses for other entries. Each result lists
+// the servers that have had the dropped entry. These servers must not be sent m, because they would
+// get the ID under a second name.
 func (f facts) predecessors(m Manifest) (versions []Version) {
 	known := Manifest{Entries: map[Key]Settings{}}
 	for _, its := range f.manifests() {
@@ -149,7 +162,9 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for k := range f.record.changed {
 		known.Entries[k] = Settings{}
 	}
-	recorded := map[Key][]string{} // it outlasts a failover, which may leave the entry on other nodes
+	// The servers on record count even after their failover, because their replicas on other nodes
+	// may still have the entry.
+	recorded := map[Key][]string{}
 	for _, v := range f.record.unshared {
 		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
 	}
@@ -162,7 +177,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...) // there, only the store had k
+		// A server that has the ID under its new name can't have had k, although the store had it.
+		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)
 			versions = append(versions, Version{Key: k, Nodes: nodes, Dropped: true})
@@ -171,7 +187,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	return versions
 }
 
-// unshared returns the entries of m that the store or a server lacks, and its predecessors.
+// unshared returns the new value of the field [Record.unshared] during a conflict. It lists the
+// entries of m that the store or some server lacks, followed by the result of [facts.predecessors].
 func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []Version) {
 	for _, k := range m.Keys() {
 		nodes := f.holders(k)
@@ -185,8 +202,12 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 	return append(versions, f.predecessors(m)...)
 }
 
-// stillExists reports whether a version in the record has been dropped neither on request nor
-// directly. After a failover, the copy that we read may only have the predecessor.
+// stillExists reports whether v, an entry of the field [Record.unshared], still exists: it has been
+// dropped neither on request nor by a direct write. Usually some server must still have the entry.
+//
+// But if the record has a dropped entry with the same ID, v counts as existing even if no server
+// shows it. After a failover, the one copy that we read on a server may have the dropped entry,
+// while the server's other copies have v.
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
 	hasHolder := len(f.holders(v.Key)) > 0
@@ -213,9 +234,11 @@ func (f facts) holders(k Key) (nodes []string) {
 	return nodes
 }
 
-// holds reports whether the node's copies have an entry. They may have refused its manifest.
+// holds reports whether the node's copies have an entry. If a copy has been read, its manifest
+// decides, because the copies may have refused the node's manifest.
 func (n Node) holds(k Key) bool { return cmp.Or(n.Copy, &n.Manifest).has(k) }
 
+// wasOn reports whether the record shows that a server had an entry when it last answered.
 func (r Record) wasOn(server string, k Key) bool {
 	if i := slices.IndexFunc(r.unshared, func(v Version) bool { return v.Key == k }); i >= 0 {
 		return slices.Contains(r.unshared[i].Nodes, server)
@@ -225,8 +248,10 @@ func (r Record) wasOn(server string, k Key) bool {
 	return r.has(k) && hasTakenCreation
 }
 
-// clashesWith reports whether m has another name for a stored ID, which we haven't dropped. It then
-// is no earlier manifest of ours, however low its uid: its copies have refused to follow.
+// clashesWith reports whether m has an entry whose ID belongs to another entry in the stored
+// manifest, and which the store isn't known to have dropped. If so, m isn't just an earlier
+// manifest of ours, however low its uid is. It belongs to copies that have refused our later
+// manifests, because they would have had to rename that ID.
 func (r Record) clashesWith(m Manifest) bool {
 	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return !r.hasChanged(k) })
 }

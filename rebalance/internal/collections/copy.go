@@ -10,12 +10,16 @@ import (
 	"strings"
 )
 
-// ErrNoNames is the error of [OfCopy] for engines as old as 7.0.
+// ErrNoNames is returned by [OfCopy] if the engine's statistics lack the names of the scopes, as
+// they do in version 7.0.
 var ErrNoNames = errors.New("the node does not report the scopes of its collections")
 
-// OfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's statistics. A
-// copy keeps its collections on disk, whereas the node's manifest of the bucket may be older,
-// newer, or lost in a restart. OfCopy fails with [ErrOvertaken] if they change meanwhile.
+// OfCopy reconstructs the manifest of one copy of a vbucket from the node's statistics. That
+// manifest can differ from the node's manifest for the whole bucket: a copy keeps its collections
+// on disk, whereas the node's manifest may be older, newer, or lost in a restart.
+//
+// OfCopy needs two requests for statistics. It fails with [ErrOvertaken] if the copy's collections
+// change between them.
 func OfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (Manifest, error) {
 	var scopesUID, uid uint64
 	prefix := fmt.Sprintf("vb_%d:", vb)

@@ -7,12 +7,13 @@ import (
 	"slices"
 )
 
-// Node is what a node has answered.
+// Node is the result of reading a node's manifest.
 type Node struct {
 	Name     string
 	Manifest Manifest
-	// Copy is the manifest of one of a server's active copies, if [Record.NeedsCopy]. It outlasts a
-	// restart, whereas Manifest may not.
+	// Copy is the manifest of one of the server's active vbuckets. It is nil unless
+	// [Record.NeedsCopy] has asked for it. A copy keeps its manifest over a restart of the engine,
+	// whereas the engine may forget the manifest in the field Manifest.
 	Copy *Manifest
 }
 
@@ -27,25 +28,31 @@ func (n Node) has(k Key) bool {
 	return slices.ContainsFunc(n.manifests(), func(m Manifest) bool { return m.has(k) })
 }
 
-// isBehindItsCopy reports whether the node has forgotten its manifest in a restart. Its copies have
-// ignored any that it has got since.
+// isBehindItsCopy reports whether the node's manifest has a lower uid than the manifest of its
+// copy. That means that the engine has forgotten its manifest in a restart. If the engine has been
+// sent an older manifest since, its copies have ignored it.
 func (n Node) isBehindItsCopy() bool { return n.Copy != nil && n.Copy.UID > n.Manifest.UID }
 
-// facts are the input of a decision. servers and joining are the nodes that have answered, and
-// silent the servers that haven't.
+// facts are the input of a decision: the stored record, and what the nodes have answered.
 type facts struct {
-	record           Record
+	record Record
+	// servers are the bucket's servers that have answered. joining are the nodes that have answered
+	// but aren't servers yet.
 	servers, joining []Node
-	silent           []string
+	// silent names the servers that haven't answered, or weren't asked.
+	silent []string
 }
 
 // plan says what to store, and what to send once it is stored.
 type plan struct {
 	record Record
-	// before is the manifest that the edit was applied to. creates and modifies say what it did.
-	before            Manifest
+	// before is the manifest that the edit was applied to.
+	before Manifest
+	// creates means that the edit has added an entry, and modifies means that it has changed an
+	// entry's settings. Neither is set if the edit only drops entries.
 	creates, modifies bool
-	writes            []Write
+	// writes is empty while the record has a conflict.
+	writes []Write
 }
 
 // Write sends a manifest to a node.
@@ -53,18 +60,21 @@ type Write struct {
 	Node string
 	// Has is the uid of the manifest that the node had when it was read.
 	Has uint64
-	// First, if set, is sent before Manifest. It replaces a manifest that the node's active copies
-	// don't follow, and that Manifest can't succeed.
+	// First, if set, is sent before Manifest. It is needed if the engine would refuse Manifest as
+	// the successor of its present manifest, for example because the two have different names for
+	// an ID. First replaces that present manifest, which none of the node's active copies follows.
 	First    *Manifest
 	Manifest Manifest
 }
 
-// maxForeignUID limits how far another bucket's manifest can raise our uid: IDs are derived from
-// it, and have only 32 bits.
+// maxForeignUID is the highest uid of a joining node's manifest that we are willing to exceed. To
+// replace a manifest that is left over from another bucket, our uid has to rise above that
+// manifest's. But new IDs are derived from our uid, and have only 32 bits.
 const maxForeignUID = math.MaxUint32 / 2
 
-// decide merges the servers' direct writes into the record, applies edit unless it is nil, and
-// plans the writes after which all nodes have the result.
+// decide merges the servers' direct writes into the record, and applies the argument edit unless it
+// is nil. It then plans the writes that give the resulting manifest to all nodes. If that manifest
+// has a conflict, the plan records the conflict, and has no writes.
 func decide(f facts, edit Edit) (plan, error) {
 	merged := f.merged()
 	next := Manifest{max(f.nextUID(), merged.nextUID()), maps.Clone(merged.Entries)}
@@ -99,7 +109,8 @@ func decide(f facts, edit Edit) (plan, error) {
 	for _, n := range f.joining {
 		isReplaceable := n.Manifest.UID <= maxForeignUID
 		if isReplaceable && n.isForeign(next) {
-			// One uid stays free in between, for the default manifest that clears the node.
+			// One uid stays free in between, for the default manifest that clears the node: see
+			// [facts.writes].
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
@@ -110,12 +121,14 @@ func decide(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// maxMissed is how many entries may have changed since a server last answered. It limits the
-// size of the record, and allows for one restore of the largest manifest.
+// maxMissed is how many changed entries the record may list for servers that have missed the
+// changes. Beyond that number, creations are refused, which limits the size of the record. The
+// number is large enough for one restore of the largest manifest.
 const maxMissed = 2*maxEntries + 100
 
-// decideChange is [decide] for a request. While the servers can't agree, it only allows what may
-// end that.
+// decideChange is [decide] for a caller's request. While the servers can't agree on a manifest, it
+// refuses the changes that wouldn't help. During a conflict, only drops are allowed. Creations are
+// also refused while a server refuses the manifest, or has missed too many changes.
 func decideChange(f facts, edit Edit) (plan, error) {
 	p, err := decide(f, edit)
 	conflict := cmp.Or(f.record.Conflict, p.record.Conflict)
@@ -135,9 +148,10 @@ func decideChange(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// decideUndo is [decide] for taking back a plan that a node has refused. It takes back the plan's
-// settings, and its creations that no server has. A drop can't be taken back, because some vbuckets
-// may have lost their documents.
+// decideUndo is [decide] for taking back a plan that a node has refused. It restores the settings
+// that the plan has changed. It also removes the entries that the plan has created, unless a server
+// that has answered already has them. A drop can't be taken back, because some vbuckets may already
+// have deleted the documents.
 func decideUndo(f facts, refused plan) (plan, error) {
 	var withdrawn []Key
 	p, err := decide(f, func(m *Manifest) error {
@@ -154,7 +168,8 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		}
 		return nil
 	})
-	// Nobody has asked to drop these, so they must stay if a silent server turns out to have them.
+	// Nobody has asked to drop the withdrawn entries, so the record must not list them as dropped.
+	// If a silent server turns out to have them, they are then merged back.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}
@@ -183,19 +198,23 @@ func (f facts) nextUID() (uid uint64) {
 	return uid
 }
 
-// existingUID returns the uid under which the store or a server already has the contents of m, if
-// all others can follow. A needless new uid would make a direct writer's next step fail.
+// existingUID reports whether the contents of m can keep the highest existing uid, and returns that
+// uid. They can if the store or a server already has them under that uid, nobody has other contents
+// under it, and no ID would be reused later. Keeping the uid matters, because a needless new uid
+// would make the next write of a direct writer fail.
 func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	all := f.manifests()
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
 	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
-	// A copy alone won't do, because it doesn't report all settings.
+	// It isn't enough that a copy has this uid, because a copy doesn't report all settings.
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs
 }
 
-// withEditOf returns m with the uid of next, and with what next did to its own entries among keys.
+// withEditOf applies an edit to m, and returns the result with the uid of next. The argument next
+// is the edited manifest, and keys are the entries that the edit has touched. Only drops and
+// changes of settings are applied: an entry that m lacks isn't added.
 func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
 	edited := Manifest{next.UID, maps.Clone(m.Entries)}
 	for _, k := range keys {
@@ -209,11 +228,12 @@ func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
 	return edited
 }
 
-// hasOtherNames reports whether the node's manifest has another name for an ID than m.
+// hasOtherNames reports whether some ID has one name in the node's manifest, and another name in m.
 func (n Node) hasOtherNames(m Manifest) bool { return len(n.Manifest.renamedIn(m)) > 0 }
 
-// isForeign reports whether a joining node may refuse m, because its manifest is from another
-// bucket or from an earlier time. Engines 7.2 also refuse a change of settings.
+// isForeign reports whether a joining node may refuse m, because the node's manifest is from
+// another bucket or from an earlier time. An engine refuses m if m's uid isn't higher than its own,
+// or if an ID changes its name. Version 7.2 also refuses m if an entry's settings change.
 func (n Node) isForeign(m Manifest) bool {
 	if n.Manifest.Equal(m) {
 		return false
@@ -224,8 +244,10 @@ func (n Node) isForeign(m Manifest) bool {
 	return isUIDTooHigh || n.hasOtherNames(m) || hasOtherSettings
 }
 
-// writesAfterRestart give the servers that have forgotten their manifest in a restart that of their
-// own copy. That drops nothing, and lets clients look up collections during a conflict.
+// writesAfterRestart returns a write for each server that has forgotten its manifest in a restart.
+// The write gives the server the manifest of its own copy, so it drops nothing. It is used during a
+// conflict, when our manifest can't be sent, so that clients can still look up collections on that
+// server.
 func (f facts) writesAfterRestart() (writes []Write) {
 	for _, n := range f.servers {
 		mayHaveDirectWrite := n.Manifest.UID > f.record.baseline(n.Name)
@@ -236,7 +258,9 @@ func (f facts) writesAfterRestart() (writes []Write) {
 	return writes
 }
 
-// writes returns what the nodes that lack m have to be sent.
+// writes returns a write for each node that doesn't have m yet. A joining node with a foreign
+// manifest is first cleared with the default manifest. A restarted server whose manifest has other
+// names than m first gets the manifest of its own copy.
 func (f facts) writes(m Manifest) (writes []Write) {
 	for i, n := range slices.Concat(f.servers, f.joining) {
 		if n.Manifest.Equal(m) {

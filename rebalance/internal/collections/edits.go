@@ -18,7 +18,8 @@ type RefusedError struct {
 	Kind Kind
 	// Field names the invalid setting, if there is one.
 	Field string
-	// Reason is worded as in Couchbase Server where SDKs recognise the error by its text.
+	// Reason says why the change was refused. SDKs recognise some errors by their text, so those
+	// errors have the same wording as in Couchbase Server.
 	Reason string
 	// Cause is the error that Reason describes, if callers may need its type.
 	Cause error
@@ -52,14 +53,15 @@ func refusef(kind Kind, format string, args ...any) error {
 }
 
 const (
-	// maxEntries limits both the scopes and the collections of a bucket, because every vbucket
-	// stores all of them.
+	// maxEntries is the most scopes, and also the most collections, that a bucket may have. There
+	// is a limit because every vbucket stores all of them.
 	maxEntries = 1200
 	maxNameLen = 251
 )
 
-// CheckName refuses the name of a new scope, or of a new collection without its scope, if engines
-// refuse it or it is reserved for the system.
+// CheckName checks the name of a new scope or collection. A collection's name is given without its
+// scope. CheckName returns a *[RefusedError] if engines would refuse the name, or if the name is
+// reserved for the system.
 func CheckName(name string) error {
 	const first = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz-"
 	var why string
@@ -136,7 +138,8 @@ func (m *Manifest) Create(name string, maxTTL int64) error {
 	return m.add(name, maxTTL)
 }
 
-// add is like Create, but also accepts the system's names.
+// add is like [Manifest.Create], but doesn't check the name, so it also accepts names that are
+// reserved for the system.
 func (m *Manifest) add(name string, maxTTL int64) error {
 	id := m.nextID()
 	added, kind := Key{name, uint32(id), uint32(id)}, "scopes"
@@ -166,7 +169,7 @@ func (m *Manifest) add(name string, maxTTL int64) error {
 	return nil
 }
 
-// SetMaxTTL changes the limit of a collection.
+// SetMaxTTL changes the maximum TTL of a collection.
 func (m *Manifest) SetMaxTTL(name string, maxTTL int64) error {
 	if !strings.Contains(name, ".") {
 		return errScopeHasNoLimit
@@ -187,10 +190,12 @@ func (m *Manifest) setMaxTTL(k Key, maxTTL int64) {
 	m.Entries[k] = s
 }
 
-// WithID returns the name by which [Manifest.Drop] tells k from another of the same name.
+// WithID returns the entry's name together with its ID, such as shop.carts@9. [Manifest.Drop]
+// accepts this form, which is needed if a conflict has given one name to two entries.
 func (k Key) WithID() string { return fmt.Sprintf("%s@%x", k.Name, k.ID) }
 
-// Drop removes a collection, or a scope with its collections. name may be from [Key.WithID].
+// Drop removes a collection, or a scope with its collections. The argument name is either a plain
+// name, or the result of [Key.WithID].
 func (m *Manifest) Drop(name string) error {
 	isNamed := func(k Key) bool { return k.Name == name || k.WithID() == name }
 	if isNamed(Key{Name: defaultName}) {

@@ -16,11 +16,14 @@ type Manifest struct {
 	Entries map[Key]Settings
 }
 
-// Key identifies a scope or a collection. It has everything that engines don't allow to change.
+// Key identifies a scope or a collection. Its fields are the properties that engines don't allow to
+// change.
 type Key struct {
 	// Name is a scope such as shop, or a collection such as shop.carts.
 	Name string `json:"name"`
-	// ID is unique among the scopes, or among the collections. A scope's ScopeID is its ID.
+	// ID is the entry's number. Scopes and collections are numbered separately, so a scope and a
+	// collection may have the same ID. ScopeID is the ID of a collection's scope. For a scope,
+	// ScopeID equals ID.
 	ID      uint32 `json:"id"`
 	ScopeID uint32 `json:"scope_id"`
 }
@@ -36,13 +39,14 @@ func (k Key) scope() Key {
 
 // Settings are the properties of a collection that may change.
 type Settings struct {
-	// MaxTTL is in seconds, as clients give it: 0 means the bucket's limit, and [NoLimit] none.
+	// MaxTTL is the collection's maximum TTL in seconds, as clients give it. 0 means that the
+	// bucket's maximum TTL applies, and [NoLimit] means that no maximum applies.
 	MaxTTL           int64
 	history, metered bool
 	flushUID         string
 }
 
-// NoLimit is the MaxTTL of a collection whose documents never expire, whatever the bucket's limit.
+// NoLimit is the MaxTTL of a collection that has no maximum TTL, even if its bucket has one.
 const NoLimit = -1
 
 const (
@@ -91,12 +95,16 @@ func (m Manifest) differences(other Manifest) (keys []Key) {
 }
 
 // Successor returns a copy of m with the next uid, ready for an [Edit]. Every writer must choose
-// this uid, as all releases have, so that an engine refuses the second of two concurrent changes.
+// this same uid, as all releases have done. Two concurrent changes then have equal uids, and an
+// engine refuses the second.
 func (m Manifest) Successor() Manifest { return Manifest{m.nextUID(), maps.Clone(m.Entries)} }
 
-// nextUID is high enough for [Manifest.nextID] to exceed all IDs, even if they are dropped.
+// nextUID returns the uid of m's successor. That is usually m's uid plus one. But [Manifest.nextID]
+// derives IDs from the uid, so the uid rises further if necessary, until new IDs exceed all IDs in
+// m. An ID is thus never reused, even after its entry has been dropped.
 func (m Manifest) nextUID() uint64 { return max(m.UID, m.highestID()-reservedIDs) + 1 }
 
+// nextID returns the ID for a new entry of m.
 func (m Manifest) nextID() uint64 { return max(m.UID+reservedIDs, m.highestID()+1) }
 
 func (m Manifest) highestID() uint64 {
@@ -118,14 +126,14 @@ func (m Manifest) Names() map[uint32]string {
 	return names
 }
 
-// Names is [Manifest.Names] for a manifest in the engines' format.
+// Names parses a manifest in the engines' format, and returns its [Manifest.Names].
 func Names(text []byte) (map[uint32]string, error) {
 	m, err := Parse(text)
 	return m.Names(), err
 }
 
-// Limits returns the maximum TTLs of the collections that have their own, in seconds, by ID. As in
-// engines, 0 means that no limit applies.
+// Limits returns the maximum TTL of each collection that doesn't inherit the bucket's, in seconds,
+// by collection ID. As in the engines' format, 0 in the result means that no maximum applies.
 func (m Manifest) Limits() map[uint32]int64 {
 	limits := map[uint32]int64{}
 	for k, s := range m.Entries {

@@ -6,39 +6,47 @@ import (
 	"slices"
 )
 
-// This file merges the direct writes that the servers have taken into the stored manifest. It only
-// has the manifests as they are now, so it must work out from them and from the record who has
-// created or dropped an entry, and who is merely behind.
+// This file merges the direct writes that the servers have taken into the stored manifest. The
+// servers keep no history, so the merge only sees their present manifests. From these and the
+// record, it works out which server has created or dropped an entry, and which server is merely
+// behind. The package documentation has the rules.
 
 // merge is the stored manifest together with the servers' direct writes. It may have conflicts.
 type merge struct {
 	Manifest
 
-	// droppedScopes are the scopes that servers have dropped directly, with the names of those
-	// servers, although the manifest has a collection in them that the writer didn't know. Such a
-	// scope stays in the manifest, but may not be sent, until that collection is dropped too.
+	// droppedScopes has the scopes that a direct write has dropped, although they contain a
+	// collection that the writer didn't know. Each scope is listed with the servers that have
+	// dropped it. Such a scope stays in the merged manifest until that collection is dropped too.
+	// Until then, the manifest has a conflict, and can't be sent.
 	droppedScopes map[Key][]string
-	// direct is what the record must say about direct writes once it has this manifest.
+	// direct is the value for the field [Record.direct] once this manifest is stored.
 	direct uidRange
 }
 
-// reading is a manifest that a server or one of its copies has, unless that is only an earlier
-// manifest of ours.
+// reading is a manifest that was read from a server, or from one of its copies, and that may
+// contain direct writes. A manifest that is older than the server's baseline is usually no reading:
+// see [facts.readings].
 type reading struct {
 	Manifest
 
 	server string
-	// baseline is the uid from which the manifest has departed: usually the server's baseline.
+	// baseline is the uid of the stored manifest that this manifest is assumed to be derived from.
+	// That is usually the server's baseline.
 	baseline uint64
-	// isDetailed is false for the manifest of a copy if its server has one that is as new. Copies
-	// don't report all settings, so the server's manifest is the better evidence.
+	// isDetailed means that this manifest is the best evidence from its server. It is false for the
+	// manifest of a copy if the server's own manifest is at least as new, because copies don't
+	// report all settings.
 	isDetailed bool
 }
 
-// isLeftByOlderRelease reports whether the manifest differs from ours without having a higher uid.
-// Nothing shows then who has dropped or edited an entry, so only its additional entries count.
+// isLeftByOlderRelease reports whether the manifest has exactly the uid of its baseline. A direct
+// write would have raised the uid, so any difference from our manifest of that uid was left by a
+// release before 1.2. Nothing then shows who has dropped or edited an entry, so only the manifest's
+// additional entries count.
 func (r reading) isLeftByOlderRelease() bool { return r.UID == r.baseline }
 
+// showsOnlyCreations reports whether the reading is no evidence of drops or changed settings.
 func (r reading) showsOnlyCreations() bool { return r.isLeftByOlderRelease() || !r.isDetailed }
 
 // readings returns the manifests that may have direct writes, in the order of their uids.
@@ -46,9 +54,11 @@ func (f facts) readings() (all []reading) {
 	add := func(server string, m Manifest, isDetailed bool) {
 		baseline := f.record.baseline(server)
 		if m.UID < baseline && f.record.clashesWith(m) {
-			baseline = m.UID // the copies have refused all later manifests
+			baseline = m.UID // these copies have refused all later manifests, so they never reached the baseline
 		}
-		if m.UID >= baseline && m.UID > 0 { // otherwise the engine has restarted, or has never had a change
+		// A uid below the baseline means that the engine has forgotten its manifest in a restart.
+		// The uid 0 means that it has never had a change.
+		if m.UID >= baseline && m.UID > 0 {
 			all = append(all, reading{m, server, baseline, isDetailed})
 		}
 	}
@@ -67,14 +77,18 @@ func (f facts) readings() (all []reading) {
 type directWrite struct {
 	Manifest
 
-	// baseline is the uid of our manifest that its writers began with. They may have made any uid
-	// between that one and its own.
+	// baseline is the uid of the stored manifest that the direct writers began with. Any manifest
+	// whose uid lies between the baseline and the direct write's uid may be an earlier write of
+	// theirs.
 	baseline uint64
 }
 
-// latestDirectWrite returns the highest of the servers' manifests if the store doesn't know it. If
-// several have that uid, it has the entries of all. Otherwise it returns the last direct write that
-// the store has merged, as far as the record still tells.
+// latestDirectWrite returns the most recent direct write. If a server has a higher uid than the
+// store, that is the manifest with the highest uid. If several manifests share that uid, the result
+// has the entries of all of them.
+//
+// If no server is ahead of the store, the result is the last direct write that the store has
+// merged, as far as the record still shows it.
 func (f facts) latestDirectWrite(readings []reading) directWrite {
 	record := f.record
 	latest := directWrite{Manifest{record.direct.UpTo, map[Key]Settings{}}, record.direct.After}
@@ -100,21 +114,28 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 	return latest
 }
 
-// mayFollow reports whether the writers may have had a manifest with this uid before their own.
+// mayFollow reports whether w may be derived from a manifest with the given uid: that uid lies
+// between the manifest that the writers began with and their latest one.
 func (w directWrite) mayFollow(uid uint64) bool { return w.baseline < uid && uid < w.UID }
 
-// droppedFrom returns the entries of an earlier manifest that the writers have dropped.
+// droppedFrom returns the entries of an earlier manifest that the direct writers have dropped. If w
+// lacks such an entry, there are two explanations: the writers have dropped the entry, or they
+// never knew it. The IDs can prove the latter.
 //
-// IDs only rise, and a dropped entry never returns. So if the writers have an entry that the other
-// manifest lacks, they have gone their own way at that ID, and can't have known the other
-// manifest's entries from there on. This includes every ID that has two names.
+// Suppose that w has an entry with the ID n, which the earlier manifest lacks. A dropped entry
+// never returns, so the writers have created that entry themselves. New IDs only rise, so the
+// writers then knew no entry with the ID n or higher. The earlier manifest's entries from n upwards
+// therefore don't count as dropped. In particular, no entry counts as dropped if w has its ID under
+// another name.
 func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	if !w.mayFollow(earlier.UID) {
 		return nil
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
-		return nil // they must have begun before the other manifest was made
+		// Too few uids lie between the two manifests for all these creations, so w isn't derived
+		// from the earlier manifest.
+		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
 		isAsOld := func(theirs Key) bool { return theirs.IsScope() == k.IsScope() && theirs.ID <= k.ID }
@@ -122,8 +143,9 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	})
 }
 
-// stepsToCreate returns how many manifests it took at least to create some entries. One manifest
-// may create many collections, but it gives them consecutive IDs.
+// stepsToCreate returns the smallest number of manifests that could have created the given entries.
+// One manifest may create many collections, but it gives them consecutive IDs. So each gap in the
+// IDs means another manifest.
 func stepsToCreate(keys []Key) (steps uint64) {
 	ids := map[uint32]bool{}
 	for _, k := range keys {
@@ -147,7 +169,7 @@ func (f facts) merged() merge {
 		direct:        uidRange{latest.baseline, latest.UID},
 	}
 	for _, k := range latest.droppedFrom(f.record.Manifest) {
-		if f.record.changed[k].isDirect { // no caller relies on it, so the higher uid decides
+		if f.record.changed[k].isDirect { // no caller was promised the entry, so the later write may drop it
 			delete(m.Entries, k)
 		}
 	}
@@ -171,8 +193,9 @@ func (f facts) merged() merge {
 	return m
 }
 
-// addCreations adds the entries of a reading that the store has never had. A server that is behind
-// the latest direct write may still have entries which that write has dropped, and those stay out.
+// addCreations adds a reading's new entries to the merged manifest: those that the store neither
+// has nor has dropped. If the reading's server is behind the latest direct write, it may still have
+// entries that this write has dropped. Those entries are left out.
 func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	var droppedSince []Key
 	if !its.isLeftByOlderRelease() {
@@ -186,8 +209,9 @@ func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	}
 }
 
-// applyEdits takes over the settings that a reading has for stored entries, unless a later direct
-// write has replaced them, or the server may have missed an edit that a caller has asked us for.
+// applyEdits copies a reading's changed settings of stored entries into the merged manifest. It
+// ignores settings that may be outdated: those that a later direct write may have replaced, and
+// those of a server that may have missed an edit that a caller has asked us for.
 func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 	if its.showsOnlyCreations() || latest.mayFollow(its.UID) {
 		return
@@ -203,12 +227,12 @@ func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 	}
 }
 
-// provenDrops returns the stored entries that a server is known to have had and no longer has, each
-// with those servers. Such an entry must go whatever the other servers have, because it can't be
-// given back.
+// provenDrops returns the stored entries that some server is known to have had, and no longer has.
+// Each entry is listed with those servers. Such an entry has to be dropped even if other servers
+// still have it, because a server must never get a dropped ID back.
 func (f facts) provenDrops(readings []reading) map[Key][]string {
 	drops := map[Key][]string{}
-	for _, v := range f.record.unshared { // the server may have fallen silent during the conflict
+	for _, v := range f.record.unshared { // drops by servers that may have fallen silent during the conflict
 		if v.Dropped && f.record.has(v.Key) {
 			drops[v.Key] = v.Nodes
 		}
@@ -225,7 +249,12 @@ func (f facts) provenDrops(readings []reading) map[Key][]string {
 	return drops
 }
 
-// keepWithItsScope makes sure that the merge has the scope of the entry k, or neither of them.
+// keepWithItsScope handles a collection k whose scope is missing from the merge. It either drops
+// the collection too, or puts the scope back.
+//
+// The collection is dropped if the store has dropped the scope. It is also dropped if a direct
+// write has dropped the scope and no server can have documents in the collection. Otherwise the
+// scope is put back, so that no documents are lost without an operator's decision.
 func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	scope := k.scope()
 	if m.has(scope) {
@@ -244,7 +273,8 @@ func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	}
 }
 
-// dropEmptyScopes removes those of m.droppedScopes from next in which no collection is left.
+// dropEmptyScopes completes the drop of the scopes in m.droppedScopes: it removes each of them from
+// the manifest next once next has no collection in that scope.
 func (m merge) dropEmptyScopes(next Manifest) {
 	for scope := range m.droppedScopes {
 		if !slices.ContainsFunc(next.Keys(), func(k Key) bool { return k != scope && k.scope() == scope }) {

@@ -8,44 +8,75 @@ import (
 	"slices"
 )
 
-// Record is what the store has about a bucket's collections: the manifest, and enough of its past
-// to tell a server that is behind from one that was changed directly.
+// Record is what the store has about a bucket's collections. It consists of the manifest, and of
+// enough history to distinguish a server that is behind from a server that was changed directly.
+// The manifest's uid never falls.
 //
-// After a restore of the store, the servers may have had manifests that the record doesn't know.
-// Those count as direct writes, so the highest of them replaces the stored one. A baseline is then
-// too low, but it is only used as proof of what a server once had, and that stays true. A conflict
-// is kept, because the servers no longer show an ID's other name once it is dropped; if it has been
-// resolved since, the operator has to repeat a deletion. See [AfterRestore] for the other fields.
+// If the store is restored from an older copy, the servers may have had manifests that the record
+// doesn't know. That is harmless:
+//
+//   - The unknown manifests count as direct writes, so the highest of them replaces the stored
+//     manifest.
+//   - A server's baseline may be too low. But a baseline is only used as proof of what the server
+//     once had, and that stays true.
+//   - A recorded conflict is kept, because the servers can't show it again once one of an ID's two
+//     names has been dropped. If the conflict has been resolved since, the operator has to repeat a
+//     deletion.
+//
+// See [AfterRestore] for the other fields.
 type Record struct {
 	Manifest
-	// agreed is a uid that all servers have had. seen has, for the servers that are known to have
-	// taken one of our manifests, the uid of the latest. See [Record.baseline].
+	// agreed is the uid of a stored manifest that all servers have reached. It is the baseline of
+	// any server that is missing from the field seen. History up to this uid is no longer needed,
+	// and [Record.confirmed] removes it.
+	//
+	// Invariant: agreed is at most the manifest's uid, and at most every uid in seen.
 	agreed uint64
-	seen   map[string]uint64
-	// changed has the entries that the store has created, edited or dropped since agreed.
+	// seen has, for each server, the uid of the latest stored manifest that the server is known to
+	// have taken. A server may have taken a later manifest without our knowing. A server is missing
+	// if it isn't known to have taken any. See [Record.baseline].
+	seen map[string]uint64
+	// changed lists the entries that the store has created, edited or dropped, and whose change
+	// some server may still lack. An entry that is listed here but isn't in the manifest has been
+	// dropped. If a server still has such an entry, the server is behind, and the entry must not be
+	// merged back.
+	//
+	// Invariant: the uid of each change is above the field agreed, and at most the manifest's uid.
 	changed map[Key]change
-	// direct covers the uids of the direct writes that the store has merged since agreed. A server
-	// that returns with one of the earlier uids may have entries that a later write has dropped.
+	// direct covers the uids of the direct writes that the store has merged. A direct writer may
+	// write several manifests in a row. So a server that returns with a uid inside this range may
+	// have entries that the writer has dropped later. The range is emptied once all servers have
+	// reached its end.
 	direct uidRange
 
-	// Conflict is the first of the conflicts that an operator has to resolve, or nil.
+	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While it is
+	// set, the manifest isn't sent to any node, and drops are the only changes that are accepted.
 	Conflict *Conflict
-	// unshared has the entries that a conflict keeps out of the manifest or off some servers. A
-	// server that falls silent thus can't take them with it. It also has their predecessors.
+	// unshared lists the entries that a conflict keeps out of the manifest, or off some servers,
+	// each with the servers that have it. The list ensures that an entry isn't forgotten if its
+	// only servers fall silent. It also has dropped entries that are still part of a conflict:
+	// dropped scopes, and the entries that [facts.predecessors] returns.
+	//
+	// Invariant: unshared is empty unless Conflict is set.
 	unshared []Version
-	// Refusals has the reasons of the servers that refuse the manifest.
+	// Refusals has, for each server that refuses the manifest, the reason that the server gave. The
+	// refusal of a silent server stays until that server answers again. While there is any refusal,
+	// no scope or collection can be created.
 	Refusals map[string]string
 }
 
-// change says when and why the store has changed an entry. The zero value means that it hasn't.
+// change says when and why the store has changed an entry. The zero value means that the record has
+// no change for the entry.
 type change struct {
-	// uid is that of the manifest with the latest change.
+	// uid is the uid of the stored manifest that last created, edited or dropped the entry.
 	uid uint64
 	// created is the uid of the first stored manifest that had the entry, or 0 if all servers have
-	// had the entry. It is never above uid.
+	// had the entry. So a server whose baseline is at least this uid has had the entry.
+	//
+	// Invariant: created is at most the field uid.
 	created uint64
-	// isDirect means that the store has only followed direct writes, so no caller was promised the
-	// change.
+	// isDirect means that the store has only copied the change from direct writes. No caller was
+	// promised such a change, so a direct write with a higher uid may override it.
 	isDirect bool
 }
 
@@ -57,8 +88,10 @@ type uidRange struct {
 
 func (r Record) hasChanged(k Key) bool { return r.changed[k].uid > 0 }
 
-// replace gives the record a new manifest. requested are the entries that a caller has changed,
-// even if the store never had them. All other differences come from the direct writes in direct.
+// replace gives the record a new manifest, and lists the differences from the old manifest in
+// r.changed. The argument requested has the entries that a caller has changed, even if the store
+// never had them. All other differences are recorded as direct writes, whose uids are in the
+// argument direct.
 func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	changed := map[Key]change{}
 	maps.Copy(changed, r.changed)
@@ -74,10 +107,13 @@ func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	r.Manifest, r.changed, r.direct = m, changed, direct
 }
 
-// AfterRestore returns what a stored record still means once the store is known to be an older
-// copy. Its changes may long have reached all servers and been undone again, so they are no longer
-// defended against a higher manifest. Its refusals are dropped, since the next round finds any that
-// still hold. [Record] says why the rest is harmless.
+// AfterRestore takes a stored record from a store that has turned out to be an older copy, and
+// returns the record to store instead.
+//
+// The recorded changes may have reached all servers long ago, and have been undone since. So they
+// are marked as direct writes, which a server's higher manifest may override. The refusals are
+// removed, because the next write finds any that still hold. [Record] says why the other fields can
+// stay.
 func AfterRestore(text []byte) []byte {
 	r, err := ParseRecord(text)
 	if err != nil || len(r.changed)+len(r.Refusals) == 0 {
@@ -91,8 +127,9 @@ func AfterRestore(text []byte) []byte {
 	return r.stored()
 }
 
-// baseline returns the uid of the latest manifest that a server is known to have had. Whatever it
-// has at a higher uid, and we haven't changed since, is from a direct write.
+// baseline returns the uid of the latest stored manifest that a server is known to have had. If the
+// server has a higher uid and differs from us in an entry that we haven't changed since, the
+// difference comes from a direct write.
 func (r Record) baseline(node string) uint64 {
 	if uid, isKnown := r.seen[node]; isKnown {
 		return uid
@@ -100,19 +137,26 @@ func (r Record) baseline(node string) uint64 {
 	return r.agreed
 }
 
-// IsOn reports whether a server has had this manifest, and has no other version. If so, sending it
-// again can't drop anything that the manager hasn't seen.
+// IsOn reports whether a server is known to have had the record's manifest, and there is no
+// conflict. If so, the manifest may be sent to that server again without reading the server first:
+// it can't drop an entry that the manager hasn't seen.
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
-// NeedsCopy reports whether one of a server's active copies has to be read, given its uid, which is
-// 0 if there is none. That is so if we haven't checked it at that uid, or if the server has
-// forgotten its manifest. The copy may also have been promoted from a server that had other
-// contents under our latest uid.
+// NeedsCopy reports whether the full manifest of one of a server's active copies has to be read, in
+// addition to the server's own manifest. The argument uid is that copy's uid, or 0 if there is no
+// such copy. The copy has to be read in three cases:
+//
+//   - Its uid is higher than any that we have confirmed on this server.
+//   - Its uid is higher than the server's, so the server has forgotten its manifest in a restart.
+//   - Not all servers have confirmed our latest uid. The copy may then have been promoted after
+//     following a server that had other contents under that uid.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
 	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
-// confirmed returns the record after the servers in taken were found to have its manifest.
+// confirmed returns the record with new baselines. The argument servers lists all of the bucket's
+// servers, and the argument taken lists those that now have the record's manifest. History that no
+// server needs any more is removed.
 func (r Record) confirmed(servers, taken []string) Record {
 	seen, agreed := map[string]uint64{}, r.UID
 	for _, node := range servers {
@@ -134,8 +178,9 @@ func (r Record) confirmed(servers, taken []string) Record {
 	return r
 }
 
-// recordJSON is the stored form: the manifest with one more key. Engines ignore that key, so an
-// older manager can send them the text. It keeps the key until it changes the manifest itself.
+// recordJSON is the stored form of a record: the manifest with one more JSON key, "sharing". An
+// older manager takes the whole text for a manifest and sends it to the engines, which ignore that
+// key. The older manager keeps the key until it changes the manifest itself.
 type (
 	recordJSON struct {
 		manifestJSON
@@ -155,14 +200,15 @@ type (
 		Key
 
 		UID uint64 `json:"uid"`
-		// Created is left out if it equals UID. Release 1.2 wrote neither of these fields.
+		// Created is left out if it equals UID. Release 1.2 wrote neither Created nor Direct.
 		Created *uint64 `json:"created,omitempty"`
 		Direct  bool    `json:"direct,omitempty"`
 	}
 )
 
-// ParseRecord reads the Collections of a bucket's document. After an error, the record is that of a
-// new bucket, so the servers' collections will replace it.
+// ParseRecord parses the field Collections of a bucket's stored document. If the text is
+// unreadable, ParseRecord returns the error together with the record of a new bucket. A caller can
+// go on with that record, and the servers' collections will then replace it.
 func ParseRecord(text []byte) (Record, error) {
 	empty := Record{Manifest: Default(0)}
 	if len(text) == 0 {

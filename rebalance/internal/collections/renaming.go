@@ -7,9 +7,12 @@ import (
 	"strings"
 )
 
-// Renamed returns a valid manifest that has all of m's collection IDs. A collection that is in a
-// conflict, or whose scope is, moves to the default scope under a name such as
-// conflict-9-carts-items. Renamed also returns those names.
+// Renamed turns m, which may have conflicts, into a valid manifest that still has all of m's
+// collection IDs. A backup uses it to save the documents of conflicting collections.
+//
+// If a collection or its scope is part of a conflict, the collection moves to the default scope.
+// Its new name consists of its ID and its old names, such as conflict-9-carts-items. Renamed also
+// returns the new names.
 func (m Manifest) Renamed() (valid Manifest, names []string) {
 	ofName, ofNumber := map[string]int{}, map[number]int{}
 	for k := range m.Entries {

@@ -6,10 +6,12 @@ import (
 	"strings"
 )
 
-// Restore is a change that a restore needs. It can be repeated: whatever is already as requested is
-// skipped. Its JSON is sent to the management port.
+// Restore describes the changes of a bucket's collections that are needed to restore a backup.
+// Applying it twice is harmless, because whatever is already as requested is skipped. It is sent to
+// the management port as JSON.
 type Restore struct {
-	// Whole is a manifest for a bucket that has never had a change, and is ignored otherwise.
+	// Whole is a complete manifest from the backup. It replaces the bucket's entries if the
+	// bucket's collections have never been changed, and is ignored otherwise.
 	Whole json.RawMessage `json:"whole,omitempty"`
 	Drop  []string        `json:"drop,omitempty"`
 	Add   []Addition      `json:"add,omitempty"`
@@ -17,15 +19,18 @@ type Restore struct {
 	Limits map[uint32]int64 `json:"limits,omitempty"`
 }
 
-// Addition is a scope, or a collection with its scope, that is created unless it exists.
+// Addition is a scope or collection to create, unless it exists already. If a collection's scope is
+// missing, the scope is created too.
 type Addition struct {
 	Name   string `json:"name"`
 	MaxTTL int64  `json:"max_ttl,omitempty"`
-	// IsOriginal means that the backup has this name, so it may be one of the system's.
+	// IsOriginal means that the name comes unchanged from the backup. It is then accepted even if
+	// it is reserved for the system.
 	IsOriginal bool `json:"original,omitempty"`
 }
 
-// Apply is the [Edit]. It skips the additions that are not allowed, and returns them by name.
+// Apply makes the changes in m, and is meant to be called from an [Edit]. It skips the additions
+// that are not allowed, and returns their errors by name.
 func (r Restore) Apply(m *Manifest) (refused map[string]error, err error) {
 	if r.Whole != nil && m.Equal(Default(0).Successor()) {
 		whole, err := Parse(r.Whole)
@@ -33,7 +38,7 @@ func (r Restore) Apply(m *Manifest) (refused map[string]error, err error) {
 			return nil, &RefusedError{Reason: err.Error()}
 		}
 		for k, s := range whole.Entries {
-			s.flushUID = "" // it refers to the uids of the other bucket
+			s.flushUID = "" // it refers to a manifest uid of the bucket that was backed up
 			whole.Entries[k] = s
 		}
 		m.Entries = whole.Entries
@@ -62,7 +67,8 @@ func (r Restore) Apply(m *Manifest) (refused map[string]error, err error) {
 	return refused, nil
 }
 
-// restore makes one addition, or changes nothing.
+// restore makes one addition. If it fails, m is unchanged: a scope that was created for the
+// collection doesn't remain.
 func (m *Manifest) restore(a Addition) error {
 	if _, missing := m.Find(a.Name); missing == nil {
 		return nil
