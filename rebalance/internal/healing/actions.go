@@ -15,16 +15,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// The functions in this file carry out an automatic failover, outside the process's mailbox.
+// The functions in this file carry out an automatic failover. They run in a goroutine of their own,
+// so that the process can keep handling messages.
 
 // attempt is a failover to check and, if the mode is "on", to carry out.
 type attempt struct {
 	nodes []string
-	// basis is the snapshot that led to the attempt, and seen describes how each node went down.
+	// basis is the snapshot that led to the attempt. The field seen describes how each node went
+	// down, for the incident.
 	basis facts
 	seen  []cluster.IncidentStep
-	// dryRunFirst means that a dry run comes first, so that no running operation is stopped for a
-	// failover that would be refused.
+	// dryRunFirst means that the attempt begins with a dry run. Starting a failover stops any
+	// running operation, which would be in vain if the failover were then refused.
 	dryRunFirst bool
 	// decided is called just before the failover begins.
 	decided func(plan)
@@ -58,8 +60,9 @@ func (s *Service) try(ctx context.Context, a *attempt) (plan, error) {
 // checkTimeout bounds a check of the copies. Each of its queries has a shorter timeout.
 const checkTimeout = time.Minute
 
-// check does a dry run of a plan, and returns why the failover of some buckets would be unsafe or
-// incomplete.
+// check queries the copies, and returns why the failover of some buckets in a plan would be unsafe
+// or incomplete, by bucket. It fails nothing over. If the argument forecast is set, the check is
+// only a dry run: see [failover.Failovers.CheckEach].
 func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) (map[string]error, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -85,7 +88,7 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 			for _, node := range slices.Sorted(maps.Keys(seqnos)) {
 				each = append(each, fmt.Sprintf("%d on %s", seqnos[node], node))
 			}
-			if err == nil && len(each) > 0 { // the seqnos are optional
+			if err == nil && len(each) > 0 { // the refusal is still useful without the seqnos
 				return fmt.Errorf("%w; the last known seqnos of vb %d are %s", refusal, vb, strings.Join(each, ", "))
 			}
 		}
@@ -105,7 +108,7 @@ func (s *Service) failOver(ctx context.Context, a *attempt) (p plan, err error) 
 	}
 	checked := f.plan(a.nodes, nil)
 	refused, problem := s.check(ctx, a, checked, false)
-	if f, err = s.confirm(ctx, a); err != nil || problem != nil { // querying the nodes has taken time
+	if f, err = s.confirm(ctx, a); err != nil || problem != nil { // the check has taken time, so confirm again
 		return p, cmp.Or(err, problem)
 	}
 	if p = f.plan(a.nodes, refused); !p.isWithin(checked) {
@@ -128,8 +131,9 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	return f, f.confirms(a)
 }
 
-// confirms checks an attempt against f, a later snapshot. It first copies the fields that only the
-// process can fill in from a.basis.
+// confirms returns why an attempt is no longer needed or allowed according to f, a later snapshot,
+// or nil. Some fields of a snapshot can only be filled in by the process, so confirms first copies
+// those from a.basis to f.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {

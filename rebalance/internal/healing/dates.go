@@ -7,9 +7,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 )
 
-// dates translates the stored times of pending work, in Unix nanoseconds, to this manager's
-// monotonic clock. The clock that wrote them may have been ahead, so each time is capped at the
-// moment when this manager first read it.
+// dates translates the stored times of pending work to this manager's monotonic clock. Its keys are
+// the stored times in Unix nanoseconds.
+//
+// Another manager may have stored a time, and its clock may have been ahead. Waiting for such a
+// time could take far too long. So no translated time is later than the moment when this manager
+// first read it.
 type dates map[int64]time.Time
 
 // next returns the dates for the pending work in h. It doesn't change d.

@@ -15,13 +15,14 @@ import (
 )
 
 // priorities lists what can be done, most urgent first. Each entry offers the steps that are safe
-// now, and the first that can start wins. So a step that keeps failing only holds up the steps that
-// depend on it. docs/architecture.md has this list as a table.
+// now, and the first offered step that can start is chosen. A step that is in its backoff can't
+// start, so a step that keeps failing only holds up the steps that depend on it.
+// docs/architecture.md has this list as a table.
 var priorities = []func(*decision){
 	(*decision).offerHandover,
 	forWanted((*decision).offerAddresses),
 	forWanted((*decision).offerFailover),
-	func(d *decision) { d.offerReturns(true) }, // those that restore replicas
+	func(d *decision) { d.offerReturns(true) }, // the returns that restore missing replicas
 	forWanted((*decision).offerMembers),
 	forWanted((*decision).offerRebalance),
 	(*decision).offerRebuild,
@@ -30,7 +31,8 @@ var priorities = []func(*decision){
 	(*decision).offerFailback,
 }
 
-// decide returns the next step, if any, and what everything else waits for. It changes nothing.
+// decide chooses the next step, if there is one, and says what all other pending work is waiting
+// for. It changes neither the facts nor the memory.
 func decide(f *facts, m *memory) *decision {
 	d := &decision{facts: f, memory: m, waits: map[string]error{}, queued: map[string]error{}}
 	d.planReturns()
@@ -48,23 +50,37 @@ type decision struct {
 	*facts
 	memory *memory
 
+	// step is the step to start now, or nil. A decision starts at most one step.
 	step *step
-	// waits says why each bucket's rebuild is waiting, and rebuildBlocked why all of them are.
-	waits          map[string]error
+	// waits says, by bucket, why the bucket's missing replicas aren't being rebuilt.
+	waits map[string]error
+	// rebuildBlocked is why the rebuild can't start in any bucket, or nil.
 	rebuildBlocked error
-	returns        []plannedReturn
-	// releases are the marked nodes that may stop now. awaitsStop means that only the steps of a
-	// handover may start, stopsHealing that the running automatic step has to end, and
-	// stopsRebalance that an operator's has to as well.
-	releases                                 []release
-	awaitsStop, stopsHealing, stopsRebalance bool
-	// turns names the node whose handover is about to take a step, and any whose call for
-	// permission has the turn. queued says why others wait.
-	turns  []string
+	// returns has the state of each pending return.
+	returns []plannedReturn
+
+	// releases are the final answers to send to marked nodes now.
+	releases []release
+	// awaitsStop means that a stop is under way, so no step may start except those of a handover.
+	awaitsStop bool
+	// stopsHealing means that the running automatic step has to be interrupted. That step may
+	// itself be part of a handover.
+	stopsHealing bool
+	// stopsRebalance means that any running rebalance has to be interrupted, even if an operator
+	// has started it.
+	stopsRebalance bool
+	// turns names the nodes that have the turn in this decision: the node whose handover is about
+	// to take a step, and any node whose call for permission has taken the turn earlier. The other
+	// stops wait for these nodes. The next snapshot also uses the list: see [facts.hasTurn].
+	turns []string
+	// queued has, by node, the reason why the node's stop is waiting. The reason is sent to the
+	// caller.
 	queued map[string]error
-	// result and isBalanced are only set for a goal. isBalanced means that the data is where it
-	// should be.
-	result     cluster.Reconciliation
+
+	// result is the answer to [Service.Reconcile]. It is only set if the facts have a goal.
+	result cluster.Reconciliation
+	// isBalanced means that the data is already where the goal wants it. It is false if there is no
+	// goal.
 	isBalanced bool
 }
 
@@ -72,6 +88,7 @@ type decision struct {
 type kind string
 
 const (
+	// The manager takes these steps by itself. The package documentation explains them.
 	returnStep   kind = "return"
 	rebuildStep  kind = "rebuild"
 	failbackStep kind = "failback"
@@ -79,6 +96,7 @@ const (
 	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
+	// These steps are only taken towards a goal.
 	followStep    kind = "change of address"
 	announceStep  kind = "announcement of new addresses"
 	failoverStep  kind = "failover"
@@ -89,29 +107,33 @@ const (
 	removeStep    kind = "removal"
 )
 
-// isAutomatic reports whether the manager takes such steps without a goal. The others are
-// operators' commands, with all their checks, and never accept a loss.
+// isAutomatic reports whether the manager takes steps of this kind by itself, without a goal. Steps
+// of the other kinds are carried out like an operator's commands, with all the checks of those
+// commands, and never with an option that accepts a loss.
 func (k kind) isAutomatic() bool {
 	return k == returnStep || k == rebuildStep || k == failbackStep || k.isForStop()
 }
 
+// isForStop reports whether steps of this kind are part of a handover.
 func (k kind) isForStop() bool { return k == handoverStep || k == persistStep || k == leaveStep }
 
 // step is one operation.
 type step struct {
 	kind kind
-	// nodes are the nodes to change, or those that a rebalance keeps. save lists the nodes whose
-	// diverged changes must be saved first.
+	// nodes names the nodes that the step changes. For a [rebalanceStep], it names the nodes to
+	// keep. The field save names the nodes whose diverged changes must be saved first.
 	nodes, save []string
 	// order is the rebalance to start, if any.
 	order rebalancer.Order
-	// interrupts means that a running rebuild or failback yields to the step.
+	// interrupts means that the step may interrupt a running rebuild or failback.
 	interrupts bool
 	// ignoresMaintenance means that the step is also taken during a maintenance window.
 	ignoresMaintenance bool
-	// skipsFailed means that the step leaves out whatever has failed, and so needs no backoff.
+	// skipsFailed means that the step leaves out the copies or buckets on which earlier attempts
+	// have failed. It therefore doesn't have to wait for their backoff.
 	skipsFailed bool
-	// hasAwaitedDisks means that a [persistStep] has done the waiting for this [leaveStep].
+	// hasAwaitedDisks is only used in a [leaveStep]. It means that a [persistStep] has already
+	// waited for the other nodes' disks, so this step needn't wait again.
 	hasAwaitedDisks bool
 	// basis is the snapshot that led to the step.
 	basis *facts
@@ -124,7 +146,8 @@ func (s *step) String() string {
 	return fmt.Sprintf("the %s of %s", s.kind, strings.Join(s.nodes, ", "))
 }
 
-// offer chooses s, unless a more urgent step has been chosen or s has to wait.
+// offer makes s the decision's step, unless a more urgent step has been chosen or s has to wait. If
+// a step towards the goal isn't chosen, it is listed as waiting in d.result.
 func (d *decision) offer(s *step) (isChosen bool) {
 	s.basis = d.facts
 	isReady := d.memory.running[s.kind] == nil && d.obstacle(s) == nil && !d.At.Before(d.memory.retryAt(s))
@@ -152,7 +175,9 @@ func (f *facts) obstacle(s *step) error {
 	return fmt.Errorf("the manager is busy: %s", f.State)
 }
 
-// forbids is [facts.obstacle] without the running operation, which may be the step itself.
+// forbids returns why a step isn't allowed, or nil. Unlike [facts.obstacle], it ignores the running
+// operation. So it can also check a step that has already begun, and that is the running operation
+// itself.
 func (f *facts) forbids(s *step) error {
 	switch {
 	case f.Maintenance && !s.ignoresMaintenance:
@@ -165,7 +190,8 @@ func (f *facts) forbids(s *step) error {
 	return f.Held
 }
 
-// stillAllows checks a step against f, a later snapshot. An operator may have intervened.
+// stillAllows reports whether a step is still allowed by f, which is a later snapshot than the one
+// that led to the step. An operator may have intervened in between.
 func (f *facts) stillAllows(s *step) bool {
 	switch {
 	case f.forbids(s) != nil:
@@ -208,8 +234,8 @@ func (f *facts) incompleteFailovers(doc store.BucketDoc) []string {
 	return lists.Intersect(lists.Exclude(f.Unfinished, f.AwaitedBy(doc, f.FailedOver)...), doc.Map.Nodes())
 }
 
-// unobstructed returns the buckets without an obstacle. If all have one, it returns the first
-// obstacle.
+// unobstructed returns the buckets for which the function obstacle returns nil. If every bucket has
+// an obstacle, it returns the first bucket's obstacle as its error.
 func unobstructed(docs []store.BucketDoc, obstacle func(store.BucketDoc) error) ([]store.BucketDoc, error) {
 	free := slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return obstacle(doc) != nil })
 	if len(free) == 0 && len(docs) > 0 {

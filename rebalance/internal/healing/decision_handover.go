@@ -16,44 +16,41 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A node that is marked as stopping waits until the leader releases it. Before that, a handover
-// takes two steps while the engine is still up:
-//
-//  1. The node's actives swap roles with their replicas. A failover alone would lose the changes
-//     that the engine accepts meanwhile.
-//  2. The node is failed over in the buckets where it has no active left. As a silent replica, it
-//     would make durable writes hang, and those hold up all other requests on their connections.
-//
-// If the stop needs a verdict, the other nodes persist all writes between these steps.
-//
-// A return undoes both steps, and a failback undoes the first if the second never came.
-// decision_turns.go decides when a handover may begin.
+// This file chooses the next step for each marked node, or releases the node. "One reboot, from
+// start to end" in the package documentation describes the steps, and "Clean stops" explains the
+// terms.
 
 const (
 	// mapPollTime is how long clients get to fetch the map without the node. SDKs poll every 2.5 s.
 	mapPollTime = 3 * time.Second
-	// releaseTime is reserved before a stop's deadline for the release, and windDownTime for
-	// the end of the last moves, the failover, mapPollTime and the release.
-	releaseTime  = time.Second
+	// releaseTime is the time before a stop's deadline that is reserved for sending the final
+	// answer.
+	releaseTime = time.Second
+	// windDownTime is the time before a stop's deadline at which the moves are interrupted, or no
+	// longer begin. It leaves time for the last moves to end, and for the failover, mapPollTime and
+	// the final answer.
 	windDownTime = 8 * time.Second
 )
 
-// turnOutcome says what a release does with the node's stored stop.
+// turnOutcome says whether a node keeps the turn when it is released. The stored stop records the
+// turn, so the release updates the stored stop to match.
 type turnOutcome int
 
 const (
-	turnGivenUp turnOutcome = iota // it is deleted
-	turnKept                       // it is stored, so that the node gets time for a restart
-	turnUnused                     // the call has only waited, so any stored stop is another call's
+	turnGivenUp turnOutcome = iota // the stored stop is deleted
+	turnKept                       // the stop is stored, so that the node gets time for a restart
+	turnUnused                     // the call never had the turn, so the store isn't changed
 )
 
 // release is the final answer to a marked node.
 type release struct {
 	node node
-	// problem says why the node hasn't left all its buckets, or shouldn't stop.
+	// problem says why the node hasn't left all its buckets, or why it shouldn't stop. It is nil if
+	// the call has succeeded.
 	problem error
 	turn    turnOutcome
-	// isRepeated means that the call has been answered before, perhaps by another leader.
+	// isRepeated means that the call has been answered before, perhaps by another leader. Its
+	// problem is then not recorded as an incident again.
 	isRepeated bool
 }
 
@@ -77,6 +74,8 @@ func handsOver(s cluster.AutoFailoverSettings) bool {
 
 var errNoTime = errors.New("the deadline is too close")
 
+// offerHandover advances the stops of all marked nodes. The stop with the earliest deadline is
+// considered first, so it gets the turn if the turn is free.
 func (d *decision) offerHandover() {
 	for _, n := range d.Marked {
 		if n.asksPermission() && d.memory.stops[n.Name].hasTurn() {
@@ -144,7 +143,9 @@ func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
 	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
 
-// releaseOnceOut releases a node when clients have had time to fetch the map without it.
+// releaseOnceOut releases a node that has been failed over, as soon as clients have had time to
+// fetch the map without it. If the deadline comes first, the node is released just before the
+// deadline.
 func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
 	haveClientsPolled := d.At.Sub(progress.endedAt) >= mapPollTime
 	isOutOfTime := d.timeLeft(n) <= releaseTime
@@ -155,7 +156,8 @@ func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
 
 func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.Sub(f.At) }
 
-// awaitTurn begins a handover, unless it has to wait, or can't take place.
+// awaitTurn handles a certain or advisory stop whose moves aren't running. It begins the handover
+// if it can. Otherwise it lets the stop wait, or releases the node if no handover is possible.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	refusal := d.handoverRefusal(n)
 	// If handovers were turned off while moves are running, the node has to wait for those moves.
@@ -174,7 +176,8 @@ func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	}
 }
 
-// beginHandover offers the first step, or returns what the stop waits for.
+// beginHandover offers the first step of a handover, and returns nil. If the stop has to wait, it
+// returns the reason instead.
 func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	recovery := d.recovery(n)
 	if blockage := d.blockage(n); blockage != nil {
@@ -194,6 +197,9 @@ func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	return nil
 }
 
+// offerLeave offers the step that follows the moves of a certain or advisory stop. That is the
+// failover, or first the wait for the disks if the stop needs a verdict. If the node can't leave
+// any bucket, the stop is declined.
 func (d *decision) offerLeave(n node, progress *stopProgress) {
 	refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n))
 	switch {
@@ -206,7 +212,8 @@ func (d *decision) offerLeave(n node, progress *stopProgress) {
 	}
 }
 
-// offerInTurn first stops any rebalance, which would fail anyway once the node is gone.
+// offerInTurn gives the turn to the step's node, and offers the step once all automatic steps have
+// ended. It also interrupts any running rebalance, which would fail anyway once the node is gone.
 func (d *decision) offerInTurn(s *step) {
 	d.turns = append(d.turns, s.nodes[0])
 	d.stopsRebalance = true
@@ -215,15 +222,16 @@ func (d *decision) offerInTurn(s *step) {
 	}
 }
 
-// decline releases a node that stays in its buckets. It waits for the running moves, because a stop
-// in the middle of a takeover would leave the vbucket without an active.
+// decline releases a node that has to stay in its buckets. It first waits for any automatic moves
+// to end, because a stop in the middle of a takeover would leave the vbucket without an active.
 func (d *decision) decline(n node, why error) {
 	if d.makeWay() {
 		d.release(n, why)
 	}
 }
 
-// makeWay holds back other steps, ends the automatic ones, and reports whether they are over.
+// makeWay clears the way for a stop: it keeps other steps from starting, and interrupts the
+// automatic steps that are running. It reports whether all automatic steps have ended.
 func (d *decision) makeWay() bool {
 	d.awaitsStop = true
 	d.stopsHealing = d.stopsHealing || d.isHealing()
@@ -235,7 +243,8 @@ func (d *decision) stopsRun() bool {
 	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
-// takesPart reports whether a node is an active member with a bucket, or is about to become one.
+// takesPart reports whether a node may have anything to hand over: it is an active member that a
+// bucket depends on, or a running return is about to make it one.
 func (d *decision) takesPart(name string) bool {
 	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
 	return isActiveInABucket || d.memory.isRunning(returnStep, name)
@@ -245,12 +254,16 @@ func (f *facts) bucketsOf(name string) []string {
 	return namesOf(slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return !catalog.Needs(doc, name) }))
 }
 
+// isHealing reports whether an automatic step or an automatic rebalance is running.
 func (d *decision) isHealing() bool {
 	return d.Run.Automatic() || slices.ContainsFunc(slices.Collect(maps.Keys(d.memory.running)), kind.isAutomatic)
 }
 
-// release lets a node stop. why is the reason for all buckets that it hasn't left, or nil if each
-// has its own.
+// release gives a node its final answer. If the node is still in some buckets, the answer has a
+// problem, and the argument why is its reason: see [facts.whyStillInBuckets].
+//
+// The node keeps the turn if it has handed over anything, has nothing to hand over, or is being
+// stopped by systemd.
 func (d *decision) release(n node, why error) {
 	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
 	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
@@ -279,23 +292,28 @@ func (f *facts) whyStillInBuckets(name string, why error) error {
 	return fmt.Errorf("%s stays %s", name, strings.Join(buckets, "; and "))
 }
 
+// isUnchecked reports whether this manager has yet to find out the node's state.
 func (n node) isUnchecked() bool { return n.State == cluster.NodeUnknown && n.Problem == "" }
 
 // hasAnnouncedStop reports whether a node has a mark, and its engine hasn't gone away yet.
 func (n node) hasAnnouncedStop() bool { return n.Machine.Stop.ID != "" && !n.Gone() }
 
-// isStopping reports whether a node is about to stop, or is within the time for a restart.
+// isStopping reports whether a node has announced a stop, or is in its restart window.
 func (n node) isStopping() bool { return n.InRestartWindow || n.hasAnnouncedStop() }
 
-// hasRestarted reports whether a node's stop is over, or was called off.
+// hasRestarted reports whether a node's engine is running, and its agent reports no mark. For a
+// node that was stopping, that means that the engine has restarted, or that the stop was called
+// off.
 func (n node) hasRestarted() bool {
 	isEngineRunning := n.State == cluster.NodeUp || n.Starting()
 	reportsNoMark := n.Machine.Reported && n.Machine.Stop.ID == ""
 	return isEngineRunning && reportsNoMark
 }
 
-// stopChanges returns the nodes whose clean stops have to be stored, because they came without a
-// mark, and those whose stored stops are over.
+// stopChanges compares the stored stops with the nodes. The result begun names the nodes whose
+// engines were shut down cleanly without a stored stop, usually because nobody asked for a
+// handover. Their stops have to be stored now. The result over names the nodes whose stored stops
+// can be deleted.
 func (f *facts) stopChanges() (begun, over []string) {
 	for _, s := range f.Stops {
 		n := f.member(s.Node)

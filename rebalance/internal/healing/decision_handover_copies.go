@@ -18,8 +18,8 @@ import (
 
 // This file decides which copies a stopping node can give up, and which nodes get its actives.
 
-// handoverOrder returns the order that moves a node's actives away. It has no buckets if there is
-// nothing to move.
+// handoverOrder returns the order for the rebalance that moves a node's actives to their replicas.
+// The order lists no buckets if no active can be moved.
 func (f *facts) handoverOrder(name string) rebalancer.Order {
 	order := rebalancer.Handover.Order("because "+name+" is stopping", nil)
 	for _, doc := range f.Buckets {
@@ -28,7 +28,8 @@ func (f *facts) handoverOrder(name string) rebalancer.Order {
 			order.Failbacks = append(order.Failbacks, swaps...)
 		}
 	}
-	// Buckets take turns, and one that waits for a lagging replica could use up all the time.
+	// The rebalance handles one bucket after another, and a bucket that has to wait for a lagging
+	// replica could use up all the time. So the buckets whose replicas are in sync go first.
 	order.Buckets = lists.Union(lists.Intersect(order.Buckets, f.InSync), order.Buckets)
 	return order
 }
@@ -39,7 +40,8 @@ func (f *facts) canLeave(name string) bool {
 	return slices.ContainsFunc(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
 }
 
-// handoverObstacle returns why a node has to stay in a bucket, or nil.
+// handoverObstacle returns why a node can't hand over a bucket, or nil. With such an obstacle, the
+// node keeps its actives, and stays in the bucket.
 func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
 	losesMajority := func(c vbmap.Chain) bool { return c.Contains(name) && !insync.Majority(len(c.Members())-1, len(c)) }
 	if unhealthy := lists.Exclude(f.unhealthyNodes(doc), name); len(unhealthy) > 0 {
@@ -69,6 +71,8 @@ func (n activesLeftError) Error() string {
 	return fmt.Sprintf("the moves have ended with %s left", count(int(n), "active"))
 }
 
+// leaveObstacle returns why a node can't be failed over in a bucket now, or nil. If the only
+// obstacle is that the node still has actives, the error is an [activesLeftError].
 func (f *facts) leaveObstacle(name string, doc store.BucketDoc) error {
 	found := f.Findings[doc.Name]
 	err := cmp.Or(f.handoverObstacle(name, doc), found.Refusal(doc, found.Needing(doc.Map, name)))
@@ -87,8 +91,9 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 	return vbs
 }
 
-// successors spreads a node's actives over their replicas. It leaves out those without a good
-// replica that takes writes.
+// successors chooses a replica to take over each of a node's actives in a bucket, and spreads the
+// actives evenly over the other nodes. It skips a vbucket if each of its replicas is on a full
+// node, or is in doubt because of a finding.
 func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
 	shares := map[string][]uint16{}

@@ -12,31 +12,37 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// history is the part of the facts that comes from earlier snapshots. Its maps are replaced, and
-// never changed.
+// history is the part of the facts that is carried over from earlier snapshots. Snapshots share its
+// maps, so a map is replaced instead of being changed.
 type history struct {
-	// HealthySince has an entry for each healthy node that awaits its return or a failback.
+	// HealthySince says since when a node has been healthy without interruption. It only has
+	// entries for the healthy nodes that await a return or a failback.
 	HealthySince map[string]time.Time
-	// Unrelated says, for each reported loss and member, whether the member was seen not to have
-	// the lost writes.
+	// Unrelated has an entry for a member and a reported loss. The entry is true if the member has
+	// been seen not to have the lost writes. If it is false or missing, the member may have them.
 	Unrelated map[lossOn]bool
 	// Rejoining is the set of members that were absent from a bucket's map, and may still have
 	// copies from before they left it.
 	Rejoining map[string]bool
 }
 
+// lossOn identifies a member together with a loss. A loss is identified by its bucket, and by the
+// time when it was found, in Unix nanoseconds.
 type lossOn struct {
 	node, bucket string
 	found        int64
 }
 
-// mayHaveWrites reports whether a node's old copies may contain the writes that loss describes. If
-// so, no step discards those copies or removes the node.
+// mayHaveWrites reports whether a node's old copies may contain the writes that the argument loss
+// describes. If so, no step discards those copies or removes the node.
 //
-// The node is ruled out if, while the loss was on record, it was in the map without a diverged
-// copy. An automatic failover stores that fact, and [facts.observeCopies] notices it for other
-// nodes. The node is also ruled out if its copies are gone, or if it has been added back and the
-// lost changes were made after its failover.
+// A node is assumed to have the writes, unless one of these facts rules that out:
+//
+//   - While the loss was already on record, the node was in the map and had no diverged copy. An
+//     automatic failover stores this fact in the node's pending return. For other nodes,
+//     [facts.observeCopies] notices it.
+//   - The node's copies of the bucket are proved to be gone.
+//   - The node has been added back, and the lost writes were made after its failover.
 func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bool {
 	switch p := f.Return(name); {
 	case f.Unrelated[lossOn{name, bucket, loss.Found.UnixNano()}]:
@@ -64,11 +70,13 @@ func (f *facts) observeCopies() {
 			for _, loss := range b.Losses {
 				key := lossOn{n.Name, b.Name, loss.Found.UnixNano()}
 				switch before, isKnown := f.Unrelated[key]; {
-				case n.isInTheWay && n.Agent == "": // the janitor may have seen another node's engine instead
+				case n.isInTheWay && n.Agent == "": // the engine that was seen at its address may be another node's
 					unrelated[key] = false
 				case isKnown:
 					unrelated[key] = before || isCompared
-				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now): // a later loss may be newer than the map
+				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
+					// A loss that was found while the status was being read is left to the next
+					// status, because this status may have the map from before the loss.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}
@@ -95,7 +103,8 @@ func (f *facts) missingWrites(node string) string {
 
 var errDamageUnread = errors.New("the state of the copies has not been read")
 
-// damage returns why a bucket needs an operator, or nil.
+// damage returns an error if a bucket has vbuckets that are lost or in conflict, which only an
+// operator can resolve. It also returns an error if the state of the copies hasn't been read.
 func (f *facts) damage(doc store.BucketDoc) error {
 	if slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }) {
 		return fmt.Errorf("vbuckets of %q are lost", doc.Name)
@@ -113,12 +122,12 @@ func (f *facts) conflictIn(doc store.BucketDoc) error {
 	return nil
 }
 
-// damageIn returns why a node's return to a bucket needs an operator, or nil.
+// damageIn returns why a node can't return to a bucket without an operator's decision, or nil.
 func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p.Node, doc.Name, loss) }
 	err := f.damage(doc)
 	switch {
-	case slices.Contains(p.Without, doc.Name):
+	case slices.Contains(p.Without, doc.Name): // the node isn't rejoining this bucket, so none of its copies is discarded
 	case p.Planned:
 		err = f.damageAfterHandover(p.Node, doc)
 	case err == nil && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
@@ -131,9 +140,11 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	return err
 }
 
-// damageAfterHandover lets a node that has handed over rejoin a bucket despite losses. The janitor
-// then uses its copies for lost vbuckets, and keeps those that have lost writes. Only what is left
-// after that needs an operator.
+// damageAfterHandover is [facts.damageIn] for a node that has handed over. Such a node may rejoin a
+// bucket even if the bucket has lost vbuckets or writes, because the node's copies may be the cure.
+// Once the node has rejoined, the janitor uses its copies for the lost vbuckets, and keeps any
+// copies that contain writes that the bucket has lost. Only the damage that remains after that
+// needs an operator.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

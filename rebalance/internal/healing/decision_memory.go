@@ -13,18 +13,31 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 )
 
-// memory has what a snapshot doesn't show. It isn't stored: a new manager restarts the delays,
-// retries most steps at once, and may ask for consent where its predecessor knew that none was
-// needed.
+// memory has what the decisions need to know about the past, and a snapshot doesn't show. It isn't
+// stored. So a new manager restarts all delays, and retries most failed steps at once. It may also
+// ask an operator to accept a possible loss that its predecessor had ruled out.
 type memory struct {
-	last     facts
-	running  map[kind]*step
+	// last is the previous snapshot. Its time is zero before this manager's first snapshot.
+	last facts
+	// running has the steps that have begun and not ended. A step that starts a rebalance lasts
+	// until that rebalance ends.
+	//
+	// Invariant: at most one step of each kind is running.
+	running map[kind]*step
+	// failures has the backoff of each step that has failed. An entry is removed when a complete
+	// attempt succeeds, or when the failure is outdated: see [memory.observe]. The steps of a
+	// handover have no backoff.
 	failures map[subject]failure
-	stops    map[string]*stopProgress
-	// membersChanged is when [quietTime] last began.
+	// stops has the progress of each stop, by node.
+	//
+	// Invariant: after [memory.observe], there is exactly one entry for each node in the snapshot's
+	// field Marked.
+	stops map[string]*stopProgress
+	// membersChanged is when this manager last noticed a change of the members. Calls for
+	// permission wait for [quietTime] after that time.
 	membersChanged time.Time
-	// situation summarises the members and the goal. When it changes, the failures of steps towards
-	// the goal no longer predict the result of a new attempt.
+	// situation is a fingerprint of the members and the goal. When it changes, a step towards the
+	// goal that has failed before may now succeed, so the backoffs of those steps are forgotten.
 	situation string
 }
 
@@ -47,21 +60,28 @@ func (s *step) subject() subject {
 	return subject{s.kind, fmt.Sprint(s.nodes, s.order.Remove, s.save)}
 }
 
-// failure is the state of a backoff. After a failure, a step goes on at once without the copies or
-// buckets that have failed. When nothing else is left and the backoff is over, the next round tries
-// them again.
+// failure is the state of a step's backoff.
+//
+// One bad copy or bucket must not hold up all the others. So after a failure, the step is repeated
+// at once, without the copies or buckets that have failed. This goes on until nothing else is left
+// to do, and these attempts together are called a round. When the backoff is over, the next round
+// begins with a complete attempt.
 type failure struct {
+	// cause is the error of the latest failed attempt.
 	cause error
-	// rounds counts the consecutive rounds with a failure.
+	// rounds counts the consecutive rounds with a failure. It determines the length of the backoff.
 	rounds int
-	retry  time.Time
+	// retry is when the next round may begin.
+	retry time.Time
 	round
 }
 
-// round has what has failed since the last complete attempt began.
+// round lists the copies and buckets that have failed since the last complete attempt began.
 type round struct {
-	copies    []planner.Copy
-	buckets   []string
+	copies  []planner.Copy
+	buckets []string
+	// isCounted means that this round has been added to [failure.rounds]. A round counts once,
+	// however many of its attempts fail.
 	isCounted bool
 }
 
@@ -69,8 +89,9 @@ type round struct {
 // suggest a common cause.
 const maxFailed = 16
 
-// backoff returns the delay after some failed rounds. Steps are retried until they succeed. A
-// rebalance is expensive and leaves a report, so its backoff grows to about 8 min.
+// backoff returns the delay after the given number of failed rounds. There is no limit on the
+// rounds: a step is retried until it succeeds. A rebalance is expensive and leaves a report, so the
+// backoff of the steps that start one grows to 8 min.
 func (k kind) backoff(rounds int) time.Duration {
 	switch {
 	case k.isAutomatic():
@@ -88,8 +109,10 @@ func doubled(delay time.Duration, times int, maxDelay time.Duration) time.Durati
 	return delay
 }
 
-// nextAttempt returns a step without what has failed, or else the complete step. build returns nil
-// if nothing is left to do.
+// nextAttempt returns the next attempt at a step. That is the step without the copies and buckets
+// that have failed in this round, if that leaves anything to do. Otherwise it is the complete step.
+// The function build makes a step that leaves out the given failures, or returns nil if nothing is
+// left.
 func (m *memory) nextAttempt(of subject, build func(failed round) *step) *step {
 	if failed := m.failures[of].round; len(failed.copies)+len(failed.buckets) > 0 {
 		if s := build(failed); s != nil {
@@ -114,7 +137,8 @@ func (m *memory) handleBegin(s *step) {
 	}
 }
 
-// handleEnd records how a step has ended. hasRun means that err is the result of its rebalance.
+// handleEnd records how a step has ended, and updates its backoff. The argument hasRun means that
+// the step got as far as starting its rebalance, and that err is the result of that rebalance.
 func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	delete(m.running, s.kind)
 	if s.kind.isForStop() {
@@ -141,7 +165,9 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 		last.buckets = append(last.buckets, s.order.Buckets...)
 	}
 	switch {
-	case s.kind == rebuildStep && !hasRun: // checking for room is cheap, and durable writes may be waiting
+	case s.kind == rebuildStep && !hasRun:
+		// The rebuild has failed before it started, usually in the check for room. Retry soon,
+		// because that check is cheap, and durable writes may be waiting for the replicas.
 		last.retry = latest(last.retry, now.Add(maxCheckInterval))
 	case !last.isCounted:
 		last.isCounted = true
@@ -151,7 +177,9 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 		last.retry = now.Add(s.kind.backoff(last.rounds))
 	}
 	m.failures[s.subject()] = last
-	if s.kind == returnStep && hasRun { // or each of the other nodes would repeat the same rebalance at once
+	if s.kind == returnStep && hasRun {
+		// All nodes of the return share the backoff. Otherwise each of the other nodes would repeat
+		// the same rebalance at once.
 		for _, name := range s.nodes[1:] {
 			last.buckets = slices.Clone(last.buckets)
 			m.failures[subject{returnStep, name}] = last
@@ -159,7 +187,8 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	}
 }
 
-// warmUpError is a failure to load a node's copies. Its step hasn't interrupted anything yet.
+// warmUpError means that a step has failed while a node was loading its copies. At that point, the
+// step hasn't interrupted a rebuild yet, so its retry may still do so.
 type warmUpError struct{ error }
 
 func (e warmUpError) Unwrap() error { return e.error }
@@ -168,9 +197,10 @@ func (e warmUpError) Unwrap() error { return e.error }
 // operator has intervened.
 var errPreempted = errors.New("the step was preempted")
 
-// resultOf returns the error of a rebalance, or [errPreempted] if it has only ended to make way for
-// something else: the next manager, a failover, a more urgent step, an operator's command, or the
-// admission of a restarted node that other buckets were waiting for.
+// resultOf returns the error of a rebalance. It returns [errPreempted] instead if the rebalance was
+// only ended to make way for something else. That may be the next manager, a failover, a more
+// urgent step, or an operator's command. It may also be a restarted node that had to be admitted,
+// because other buckets were waiting for it.
 func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
@@ -199,8 +229,8 @@ func failedBucket(err error) string {
 	return ""
 }
 
-// failedCopies returns the new copies that a rebuild has failed to build, unless a
-// whole node is to blame.
+// failedCopies returns the new copies that a rebuild has failed to build, according to its error.
+// It returns nil if the error isn't about single copies, for example because a whole node is down.
 func failedCopies(err error) (copies []planner.Copy) {
 	if kept, ok := errors.AsType[*cluster.DivergedCopies](err); ok {
 		for _, c := range kept.Copies {
@@ -214,7 +244,9 @@ func failedCopies(err error) (copies []planner.Copy) {
 		return nil
 	}
 	failed := planner.Copy{Bucket: bucket.Bucket, VB: move.VB, Node: move.To}
-	if on, named := errors.AsType[*cluster.NodeError](move); named && on.Node != move.From { // a move may build several copies
+	// A move may build several copies, so the copy that has failed may be on another node than
+	// move.To.
+	if on, named := errors.AsType[*cluster.NodeError](move); named && on.Node != move.From {
 		failed.Node = on.Node
 	}
 	return []planner.Copy{failed}
@@ -230,8 +262,9 @@ func (m *memory) hasFailed(k kind, matches func(error) bool) bool {
 	return false
 }
 
-// observe adds the history to the next snapshot, and forgets outdated failures. It returns the
-// nodes that have gone down again while waiting for a failback.
+// observe must be called with each new snapshot, before [decide]. It fills in the snapshot's
+// [history], updates m.stops, and forgets the failures that are outdated. It returns the nodes that
+// have gone down again while waiting for a failback.
 func (m *memory) observe(f *facts) (crashed []string) {
 	isSameReturn := func(name string) bool { return f.Return(name).Since.Equal(m.last.Return(name).Since) }
 	f.history = m.last.history
@@ -239,7 +272,7 @@ func (m *memory) observe(f *facts) (crashed []string) {
 	for _, n := range slices.Concat(f.Nodes, f.Away) {
 		awaitsFailback := slices.Contains(f.FailbackNodes(), n.Name)
 		switch since, wasHealthy := m.last.HealthySince[n.Name]; {
-		case !addsBack(f.Settings), !awaitsFailback && !f.Expects(n.Name):
+		case !addsBack(f.Settings), !awaitsFailback && !f.Expects(n.Name): // nothing depends on how long it has been healthy
 		case n.isHealthy() && wasHealthy && isSameReturn(n.Name) && f.At.Sub(m.last.At) <= suspendGap:
 			f.HealthySince[n.Name] = since
 		case n.isHealthy():

@@ -16,33 +16,29 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides whether the cluster can spare a machine. The rules in decision_turns.go make
-// the best of a stop that will happen anyway. A caller that asks for permission obeys the answer,
-// so it gets all or nothing:
-//
-//   - It waits while there is an [decision.objection]. Meanwhile its mark is only in facts.Marked,
-//     and not in facts.Nodes or facts.Away, so no other rule sees it.
-//   - Then it takes the turn. Its actives move, the other disks catch up, and it is failed over.
-//   - Each of these steps, and the answer, needs fresh proof that there is still no objection.
-//     Otherwise the call is refused and gives up its turn, so that whatever has moved comes back.
-//
-// An advisory stop hands over like a certain one, and only its answer has the objection.
-// decision_histories_test.go checks these rules in all short histories.
+// This file decides whether the cluster can spare a machine, and what a call for permission does
+// next. "Permission" in the package documentation has the rules, and "Clean stops" explains the
+// terms.
 
 const (
-	// quietTime is how long calls keep waiting after a change of the members. Release 1.1's command
-	// doesn't record a replacement, and the cluster can look whole between two of its steps.
+	// quietTime is how long calls for permission keep waiting after the members have changed,
+	// because a replacement of machines may be under way. The command of release 1.1 doesn't record
+	// its replacements, and the cluster can look whole between two steps of a replacement.
 	quietTime = time.Minute
-	// longestReplacement is how long after such a change a new leader counts as another, because a
-	// replacement restarts the managers.
+	// longestReplacement is how long a replacement is assumed to last. A replacement restarts the
+	// managers. So if a manager begins to lead within this time of a change of the members, it
+	// begins a new quietTime.
 	longestReplacement = 10 * time.Minute
 )
 
 func (n node) asksPermission() bool { return n.Machine.Stop.Kind == handover.Permission }
 
+// needsVerdict reports whether the answer to the node's call has to say if the cluster can spare
+// the machine. That applies to advisory stops and to calls for permission.
 func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != handover.Certain }
 
-// isReachable reports whether an answer can get through. If not, the agent may only be restarting.
+// isReachable reports whether the node's agent is connected and its engine is running, so that an
+// answer can get through to the caller.
 func (n node) isReachable() bool { return n.Connected && !n.Gone() }
 
 // advancePermission takes a call for permission one step further, lets it wait, or answers it.
@@ -78,7 +74,9 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 	}
 }
 
-// offerNextStep refuses a call instead if its handover can't be complete.
+// offerNextStep offers the next step for a call for permission: the moves, the wait for the disks,
+// or the failover. If the node won't be able to leave one of its buckets, it refuses the call
+// instead.
 func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) {
 	order := d.handoverOrder(n.Name)
 	mayMove := len(order.Buckets) > 0 && (phase == stopWaiting || phase == stopPreempted)
@@ -107,15 +105,18 @@ func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) 
 	}
 }
 
-// stillPermits checks the failover of n against f, which is a later snapshot than the step's.
+// stillPermits reports whether there is still no objection just before n is failed over in the step
+// s. f is a later snapshot than the one that led to the step. It has no survey of its own, so the
+// step's survey is used.
 func (f *facts) stillPermits(n node, s *step) bool {
 	f.Survey = s.basis.Survey
 	later := &decision{facts: f}
 	return f.timeLeft(n) > 0 && later.objection(n, &stopProgress{phase: stopLeaving}) == nil
 }
 
-// objection returns why the cluster can't spare n now, or nil. The snapshot is fresher than the
-// survey, and knows about turns, so it comes first.
+// objection returns why the cluster can't spare n now, or nil. If there are several reasons, those
+// from the snapshot are preferred to those from the survey, because the snapshot is fresher and
+// knows which nodes are stopping.
 func (d *decision) objection(n node, progress *stopProgress) error {
 	if !n.isReachable() {
 		return fmt.Errorf("%s or its agent is not up", n.Name)
@@ -123,8 +124,8 @@ func (d *decision) objection(n node, progress *stopProgress) error {
 	return cmp.Or(d.otherMembers(n), d.otherWork(n, progress), d.missingReplicas(n.Name), d.surveyed(n, progress), progress.doubt)
 }
 
-// otherMembers names the other members that are down, stopping or not back yet, or that have any
-// other problem. It returns nil if there are none.
+// otherMembers returns an objection that names the members other than n that are down, stopping or
+// not back yet, or that have any other problem. It returns nil if there are none.
 func (d *decision) otherMembers(n node) (problem error) {
 	var stopping, down []string
 	for _, other := range slices.Concat(d.Nodes, d.Away, d.Out) {
@@ -157,7 +158,9 @@ func (d *decision) otherMembers(n node) (problem error) {
 	return problem
 }
 
-// otherWork returns what an operator or the manager has yet to finish, or nil.
+// otherWork returns an objection if an operator or the manager has unfinished work, or nil. Running
+// rebalances and the manager's own steps are only an objection to a call for permission. An
+// advisory stop interrupts them, as a certain stop does.
 func (d *decision) otherWork(n node, progress *stopProgress) error {
 	runYields := d.Run.Automatic() && progress.phase.hasBegun()
 	hasUnfinishedRebalance := d.Retry != "" || (d.Run != "" && !runYields)
@@ -190,10 +193,12 @@ func (d *decision) haveMembersJustChanged() bool {
 	return d.At.Sub(d.memory.membersChanged) < quietTime
 }
 
-// missingReplicas names a bucket that has fewer complete copies than the members could hold, or
-// returns nil. Once the named node has left a bucket, one empty slot in a chain counts as its own.
+// missingReplicas returns an objection if a bucket has fewer complete copies than the members could
+// hold, or nil. The named node is the one that wants to stop. Once it has left a bucket, one empty
+// slot in each chain is assumed to be its own, and isn't an objection.
 func (f *facts) missingReplicas(name string) error {
-	leaving := lists.Exclude(f.FailedOver, name) // a failover changes the maps last
+	// A failover changes the maps last, so they may still name a node that is failed over.
+	leaving := lists.Exclude(f.FailedOver, name)
 	for _, doc := range f.Buckets {
 		own := 1
 		if catalog.Needs(doc, name) {
@@ -201,7 +206,7 @@ func (f *facts) missingReplicas(name string) error {
 		}
 		isShort := func(c vbmap.Chain) bool {
 			copies := own
-			for _, node := range c { // this runs for every vbucket, several times a second
+			for _, node := range c { // a plain loop, because this runs for every vbucket, several times a second
 				if node != vbmap.Undefined && !slices.Contains(leaving, node) {
 					copies++
 				}
@@ -216,7 +221,8 @@ func (f *facts) missingReplicas(name string) error {
 	return nil
 }
 
-// surveyed returns the first problem of the survey that isn't on n's own machine, or nil.
+// surveyed returns the first problem that the survey has found as an objection, or nil. Problems on
+// n's own machine don't count.
 func (f *facts) surveyed(n node, progress *stopProgress) error {
 	if f.Survey.Err != nil {
 		return f.Survey.Err
@@ -257,15 +263,20 @@ func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 	return slices.ContainsFunc(f.Members, func(m cluster.Node) bool { return m.Name == name && (isThere(m.Addr) || isThere(m.Agent)) })
 }
 
-// isConfirmed reports whether all facts are newer than the call and its last step. A machine that
-// has gone silent counts as up for some seconds, so each must have answered since.
+// isConfirmed reports whether the facts are fresh enough to prove that there is no objection to the
+// stop of n. The survey must have begun since the call appeared, and since its last step ended.
+// Every other node must also have answered since then, because a machine that has gone silent still
+// counts as up for some seconds.
 func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
 	since := progress.changedAt()
 	isUnheard := func(other node) bool { return other.Name != n.Name && other.Heard.Before(since) }
 	return !f.Survey.At.Before(since) && !slices.ContainsFunc(slices.Concat(f.Nodes, f.Away, f.Out), isUnheard)
 }
 
-// sendVerdict adds r to the releases, with any objection if its stop needs a verdict.
+// sendVerdict adds r to the releases. If the stop needs a verdict, it first checks for an
+// objection. An objection refuses a call for permission, and becomes the problem in the answer to
+// an advisory stop. If there is no objection, but the facts aren't fresh enough to prove it, the
+// release is put off for as long as the deadline allows.
 func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
 	var why error
@@ -292,7 +303,8 @@ func (d *decision) sendVerdict(r release) {
 	d.releases = append(d.releases, r)
 }
 
-// refuse ends a call for permission. Its caller stops nothing, so whatever has moved can come back.
+// refuse ends a call for permission with a refusal. The caller won't stop the engine, so the node
+// gives up its turn, and gets back whatever has moved.
 func (d *decision) refuse(n node, why error) {
 	r := release{node: n, problem: fmt.Errorf("%s must not stop now: %w. %s", n.Name, why, wayOutOf(why)), turn: turnUnused}
 	if d.memory.stops[n.Name].hasTurn() {
@@ -301,7 +313,8 @@ func (d *decision) refuse(n node, why error) {
 	d.releases = append(d.releases, r)
 }
 
-// The ways out of a refusal.
+// Each refusal ends with one of these sentences, its way out, which says what the operator can do
+// next.
 const (
 	repairFirst = "Correct that first; the status has details and advice. If another machine needs a reboot to recover, " +
 		"reboot it without asking: it still hands over what it safely can"
@@ -311,7 +324,8 @@ const (
 	callAgain      = "If the status shows nothing wrong, ask again, and allow more time"
 )
 
-// reasonError is a reason to refuse whose way out is not [repairFirst].
+// reasonError is a reason for a refusal, together with its way out. Any other error gets the way
+// out [repairFirst].
 type reasonError struct {
 	error
 	wayOut string
@@ -326,7 +340,9 @@ func wayOutOf(why error) string {
 	return repairFirst
 }
 
-// observeMembers sets m.membersChanged.
+// observeMembers sets m.membersChanged if the number of members or of etcd's voters has changed
+// during a call for permission. It also sets it in a new leader's first snapshot if the store
+// records a recent change.
 func (m *memory) observeMembers(f *facts) {
 	voters, before := len(f.Survey.Voters), len(m.last.Survey.Voters)
 	hasOtherVoters := voters != before && min(voters, before) > 0 // without a survey, there are no voters to compare

@@ -46,14 +46,18 @@ func (f *facts) refusesRebuild() string {
 	return ""
 }
 
-// wantsRebuild reports whether missing replicas should be built on the buckets' remaining nodes.
-// After an automatic failover, the settings say when. A goal asks for it after any other failover
-// too, unless the status can't tell yet whether a rebalance will do it.
+// wantsRebuild reports whether missing replicas should be built now on the buckets' remaining
+// nodes. After an automatic failover, a rebuild is pending, and the settings say when it is due. If
+// there is a goal, replicas are rebuilt after any other failover too. But the goal's rebuild waits
+// while the status is still calculating its moves, because a rebalance may turn out to restore the
+// replicas anyway.
 func (d *decision) wantsRebuild() bool {
 	switch at := d.rebuildAt(); {
 	case d.Run == rebalancer.Rebuild, d.refusesRebuild() != "":
 		return false
-	case !at.IsZero(): // after a failure under this manager, the memory has the backoff
+	case !at.IsZero():
+		// If the rebuild has failed under this manager, the backoff in the memory decides when it
+		// is retried, instead of the stored time.
 		return !d.At.Before(at) || d.memory.failures[subject{kind: rebuildStep}].cause != nil
 	}
 	return d.pursuesGoal() && !slices.ContainsFunc(d.Goal.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Planning })
@@ -75,7 +79,7 @@ func (d *decision) offerRebuild() {
 	})
 	for _, doc := range d.Buckets {
 		switch {
-		case len(d.incompleteFailovers(doc)) == 0 && !canFill(doc):
+		case len(d.incompleteFailovers(doc)) == 0 && !canFill(doc): // the bucket has nothing to wait for
 		case !slices.Contains(namesOf(free), doc.Name):
 			d.waits[doc.Name] = d.rebuildObstacle(doc)
 		case s != nil:
@@ -94,7 +98,7 @@ func (d *decision) offerRebuild() {
 	}
 }
 
-// canFill reports whether a bucket has enough nodes for one of its missing replicas.
+// canFill reports whether a bucket has an empty replica slot, and enough nodes to fill it.
 func canFill(doc store.BucketDoc) bool {
 	nodes := len(lists.Union(doc.Servers, doc.Map.Nodes()))
 	return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return len(c.Members()) > 0 && len(c.Members()) < min(len(c), nodes) })
@@ -104,7 +108,8 @@ func (f *facts) fullNodes(doc store.BucketDoc) []string {
 	return f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
 }
 
-// unbuildable returns the copies that could fill a bucket's empty slots, but for its findings.
+// unbuildable returns the new copies that would fill a bucket's empty slots, but that must not be
+// built because of a finding: copies of the vbucket differ, or are unreadable.
 func (f *facts) unbuildable(doc store.BucketDoc) (copies []planner.Copy) {
 	found := f.Findings[doc.Name]
 	for _, vb := range found.Open() {
@@ -118,7 +123,8 @@ func (f *facts) unbuildable(doc store.BucketDoc) (copies []planner.Copy) {
 	return copies
 }
 
-// findingsObstacle names the vbuckets of [facts.unbuildable], or returns nil.
+// findingsObstacle returns an error that names the vbuckets whose replicas can't be built because
+// of a finding, or nil. See [facts.unbuildable].
 func (f *facts) findingsObstacle(doc store.BucketDoc) error {
 	var vbs []uint16
 	for _, c := range f.unbuildable(doc) {
@@ -127,7 +133,8 @@ func (f *facts) findingsObstacle(doc store.BucketDoc) error {
 	return f.Findings[doc.Name].Refusal(doc, slices.Compact(vbs))
 }
 
-// rebuildOf returns the most urgent part of the rebuild of docs, or nil.
+// rebuildOf returns the step for the most urgent part of the rebuild of the given buckets, or nil
+// if no replica can be built. The step avoids the copies in the argument failed.
 func (f *facts) rebuildOf(docs []store.BucketDoc, failed []planner.Copy) *step {
 	order := rebalancer.Rebuild.Order("to rebuild the replicas", nil)
 	order.Avoid = planner.Avoid{Nodes: map[string][]string{}, Copies: failed, Leaving: f.Leaving.Emptying()}
@@ -153,7 +160,9 @@ func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
 	for _, r := range d.returns {
 		switch {
 		case r.step == nil || !slices.Contains(r.step.order.Returning[doc.Name], r.Node):
-		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(waitUntil)): // a warm-up may take hours
+			// The node isn't about to rejoin this bucket.
+		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(waitUntil)):
+			// The rebuild doesn't wait any longer for the node's warm-up, which may take hours.
 		case r.Running, r.Obstacle == "" && !r.At.After(waitUntil):
 			return fmt.Errorf("%s is back, and %w", r.Node, errReturnIsFaster)
 		}

@@ -15,22 +15,29 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node gets its vbuckets back by a return if it was failed over automatically, and by a failback
-// if its engine restarted before that, so that the janitor has promoted replicas.
+// This file decides when a node gets its vbuckets back. There are two ways:
+//
+//   - A return is for a node that was failed over automatically. The node is added back, and a
+//     rebalance gives it its share of the vbuckets again.
+//   - A failback is for a node that is still in its chains, but has lost actives to their replicas.
+//     Either its engine has restarted before it was failed over, and the janitor has promoted
+//     replicas that were ahead. Or a handover has ended without a failover.
 
 // addsBack reports whether nodes are added back automatically.
 func addsBack(s cluster.AutoFailoverSettings) bool {
 	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
 }
 
-// isHealthy reports whether a node is fit to take data: it is not down, stopping, full or
-// flapping. A lack of memory doesn't count, because it only affects the bucket that has run out.
+// isHealthy reports whether a node is fit to take data: it is not down, stopping, full or flapping.
+// A node that only lacks memory for some buckets still counts as healthy, because the other buckets
+// aren't affected.
 func (n node) isHealthy() bool {
 	return n.up() && n.Connected && !n.isStopping() && (n.Problem == "" || (n.Problem == cluster.NodeFull && n.FullBuckets != ""))
 }
 
-// fitAt returns when a node will have been healthy for long enough, or zero if it is unhealthy. The
-// delay doubles with each earlier failover or crash.
+// fitAt returns when a node will have been healthy for long enough to get its vbuckets back, or
+// zero if it is unhealthy. The argument earlier counts the node's earlier failovers or crashes.
+// Each of them doubles the delay.
 func (f *facts) fitAt(name string, earlier int) time.Time {
 	if since, isHealthy := f.HealthySince[name]; isHealthy {
 		return since.Add(doubled(f.Settings.AddBackAfter.Duration(), earlier, 24*time.Hour))
@@ -44,7 +51,8 @@ type plannedReturn struct {
 	step *step
 }
 
-// planReturns sets d.returns. It comes first, because other steps leave work to the returns.
+// planReturns sets d.returns. It runs before any step is offered, because other steps have to know
+// about the returns. For example, a rebuild waits for a node that is about to return.
 func (d *decision) planReturns() {
 	for _, p := range d.Returns {
 		if s := d.memory.running[returnStep]; s != nil && slices.Contains(s.nodes, p.Node) {
@@ -85,9 +93,11 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	return r
 }
 
-// returnOf returns the next step of a return, or nil if only failed buckets are left. Buckets that
-// have waited for the node come last: they only need a rebalance if replicas were promoted when the
-// node restarted.
+// returnOf returns the next step of a return, leaving out the buckets in the argument failed. It
+// returns nil if those were the only buckets left.
+//
+// The buckets that have waited for the node come last in the step's order. The node never left
+// them, so they only need a rebalance if replicas were promoted when the node restarted.
 func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	buckets := namesOf(except(free, p.Without))
@@ -99,14 +109,16 @@ func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 			buckets = append(buckets, doc.Name)
 		}
 	}
-	// Include the other nodes that have been added back, or the rebalance would be refused because
-	// of their diverged copies.
+	// The step also includes the other healthy nodes that have been added back. Otherwise the
+	// rebalance would be refused because of their diverged copies.
 	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
 	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)
 	return &step{kind: returnStep, nodes: nodes, order: f.returnOrder(nodes, buckets), interrupts: interrupts}
 }
 
-// offerReturns offers the returns that are due, and either restore replicas or only the placement.
+// offerReturns offers the returns that are due. If the argument restoreReplicas is true, it only
+// offers the returns to buckets that lack replicas. Otherwise it offers the remaining returns,
+// which only restore the placement and are less urgent.
 func (d *decision) offerReturns(restoreReplicas bool) {
 	for i, r := range d.returns {
 		isDue := r.step != nil && !r.Running && !d.At.Before(r.At)
@@ -120,8 +132,9 @@ func (f *facts) lacksReplicas(buckets []string) bool {
 	return slices.ContainsFunc(named(f.Buckets, buckets), planner.LacksReplicas)
 }
 
-// abandonsReturn reports whether to cancel the preparation of a return, which blocks failovers and
-// the janitor while it saves diverged changes.
+// abandonsReturn reports whether to cancel the preparation of a running return. While that
+// preparation saves diverged changes, it blocks failovers and the janitor. So it is cancelled if
+// another node becomes unhealthy, a maintenance window opens, or a stop needs the way clear.
 func (d *decision) abandonsReturn() bool {
 	s := d.memory.running[returnStep]
 	return s != nil && (d.Maintenance || d.stopsHealing ||
@@ -154,15 +167,16 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 }
 
 // isObsolete reports whether a failback is no longer wanted, or has nothing left to move. A
-// handover stores its failbacks before its moves.
+// handover stores its failbacks before it moves any active. So the failback of a stopping node is
+// kept even if it has nothing to move yet.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
 		(!f.member(p.Node).isStopping() && !mayOwe(docs[0], p))
 }
 
-// mayOwe reports whether a failback has anything to move, or may have after the next repair: the
-// map doesn't show a takeover whose move was interrupted.
+// mayOwe reports whether a failback has anything to move now, or may have after the next repair. If
+// a move was interrupted, its takeover may have happened although the map doesn't show it yet.
 func mayOwe(doc store.BucketDoc, p catalog.Failback) bool {
 	wasMoving := func(vb uint16) bool {
 		return int(vb) < len(doc.Target) && doc.Target[vb].Active() != doc.Map[vb].Active()

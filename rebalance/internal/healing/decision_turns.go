@@ -17,30 +17,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file decides when a handover may begin. Stops take turns, by their deadlines. A node has the
-// turn from its first step until it has restarted. That is stored as its clean stop, so the turn
-// outlasts the leader, and the node's next call inherits it.
-//
-// Three kinds of reason hold a handover back:
-//
-//   - [facts.handoverRefusal] is lasting, so the stop is declined at once.
-//   - [decision.blockage] may pass, so the stop waits, and is declined at its deadline.
-//   - [decision.recovery] makes a later handover safer or more complete. The stop waits while it
-//     can spare the time, and then does what it can.
-//
-// A call for permission has the stricter rules in decision_permission.go instead of the last two.
+// This file decides when a handover may begin: which node has the turn, and what a certain or
+// advisory stop waits for. "Clean stops" in the package documentation explains the terms, and the
+// sections after it have the rules.
 
 const (
-	// ampleTime is what a stop with a distant deadline reserves for its own handover.
+	// ampleTime is the time that a stop with a distant deadline reserves for its own handover. The
+	// stop may spend the rest of its time waiting for the cluster to recover.
 	ampleTime = 2 * time.Minute
-	// slowestBoot is how long such a stop waits for the previous machine.
+	// slowestBoot is how long a stop with a distant deadline waits for the machine that rebooted
+	// before it, counted from that machine's handover.
 	slowestBoot = 15 * time.Minute
-	// givenUpExpiry is how long a mark lasts after its call has given up its turn. By then, a
-	// caller that stops the engine anyway has done so.
+	// givenUpExpiry is how long a mark still counts after its call has ended without the turn. If
+	// the caller stops the engine in spite of the answer, it has done so by then.
 	givenUpExpiry = 5 * time.Second
 )
 
-// isMarked reports whether a node's mark still counts. Its agent may be unable to withdraw it.
+// isMarked reports whether a node has a mark that still counts. The leader lets marks expire
+// itself, because an agent that has gone silent can't withdraw its mark. After the call has ended,
+// the mark counts for [handover.Expiry] if the engine is expected to stop, and otherwise only for
+// [givenUpExpiry].
 func (f *facts) isMarked(n node) bool {
 	isStopExpected := n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero()
 	if isStopExpected {
@@ -49,15 +45,18 @@ func (f *facts) isMarked(n node) bool {
 	return f.timeLeft(n) >= -givenUpExpiry
 }
 
-// hasTurn reports whether a call for permission counts as a stop. It also does while the mark of
-// the node's previous call would have lasted, because that caller may be stopping the engine.
+// hasTurn reports whether a node's call for permission has the turn, so that the other rules must
+// treat the node as stopping. That is so if the previous decision, the argument last, has given it
+// the turn. It is also so for [handover.Expiry] after the node's stop was stored: the new call has
+// replaced the mark of an earlier call, whose caller may be stopping the engine right now.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
 	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
 	return slices.Contains(last.turns, name) || hasRecentStop
 }
 
-// handoverRefusal returns why a node must stop without a handover, or nil.
+// handoverRefusal returns why a node can't hand over at all, or nil. These reasons are unlikely to
+// pass soon, so the stop doesn't wait for them.
 func (f *facts) handoverRefusal(n node) error {
 	old := f.names(func(n node) bool { return n.HasOldAgent })
 	isKnownNotUp := !n.up() && !n.isUnchecked()
@@ -74,7 +73,8 @@ func (f *facts) handoverRefusal(n node) error {
 	return nil
 }
 
-// blockage returns why a handover can't begin yet, or nil.
+// blockage returns why a handover can't begin yet, or nil. These reasons may pass, so the stop
+// waits for as long as it can, and is declined if they don't.
 func (d *decision) blockage(n node) error {
 	ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry)
 	isOperatorsRun := run.Resumes()
@@ -83,7 +83,7 @@ func (d *decision) blockage(n node) error {
 		return notBackYet(ahead)
 	case slices.ContainsFunc(d.Nodes, node.isUnchecked):
 		return errUnchecked
-	case run == rebalancer.KeepCopy: // only that run knows the operator's choice
+	case run == rebalancer.KeepCopy: // interrupting it would lose the operator's choice of copies, which only that run knows
 		return errors.New("keep-copy has not finished")
 	case isOperatorsRun && !*d.Settings.StopRebalance:
 		return errors.New("a rebalance has not finished, and stop_rebalance is off")
@@ -104,7 +104,7 @@ func notBackYet(nodes []string) error {
 	return fmt.Errorf("other nodes have begun to stop first, and are not back yet: %s", strings.Join(nodes, ", "))
 }
 
-// stopsAhead returns the nodes whose stops have to be over before n has its turn.
+// stopsAhead returns the other nodes whose stops have to be over before n can have the turn.
 func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
@@ -119,14 +119,17 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	return names
 }
 
-// hasReached reports whether a node is stopping, and has reached a phase or is being released now.
+// hasReached reports whether a node is stopping, and its stop is in a phase for which the function
+// isReached returns true. A node that this decision releases counts as having reached every phase.
 func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
 	return n.isStopping() && progress != nil && (isReached(progress.phase) || isReleased)
 }
 
-// recovery returns what the cluster is still recovering from, or nil.
+// recovery returns what the cluster is still recovering from, or nil. A handover is possible during
+// a recovery, but is safer or more complete afterwards. So the stop of n waits while it can spare
+// the time, and then hands over what it can.
 func (d *decision) recovery(n node) error {
 	docs := named(d.Buckets, d.bucketsOf(n.Name))
 	unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name)
@@ -139,7 +142,7 @@ func (d *decision) recovery(n node) error {
 		return notAllUp(unhealthy)
 	case len(released) > 0:
 		return fmt.Errorf("other nodes may be about to stop: %s", strings.Join(released, ", "))
-	case n.InRestartWindow: // the work below is waiting for this node's own stop
+	case n.InRestartWindow: // the work in the cases below waits for this node's stop, so the stop can't wait for it
 		return nil
 	case d.isReturnUnderWay():
 		return errReturning
@@ -166,7 +169,9 @@ func (d *decision) bootingNodes() (names []string) {
 	return names
 }
 
-// isReturnUnderWay reports whether a return is running, or about to start or to be recorded.
+// isReturnUnderWay reports whether any node's return is running or about to start. While the
+// snapshot is unsettled, every pending return counts, because its progress may not have been stored
+// yet.
 func (d *decision) isReturnUnderWay() bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
 		n := d.member(r.Node)
@@ -176,9 +181,14 @@ func (d *decision) isReturnUnderWay() bool {
 	})
 }
 
-// restartUnderWay returns why a rolling restart may be between a node's graceful failover and the
-// end of its rebalance, or nil. Before its next machine, the restart waits for all announced stops.
-// Its record outlasts an interruption, so replicas that are missing for other reasons don't count.
+// restartUnderWay returns an error if a rolling restart may be in the middle of a machine: between
+// that node's graceful failover and the end of the rebalance that brings it back. A stop needn't
+// wait at other times, because the rolling restart itself waits for all announced stops before it
+// begins its next machine.
+//
+// The record of a rolling restart remains if the restart is interrupted. So the record alone isn't
+// enough, and neither are replicas that are missing for other reasons. A rebalance must be running,
+// or a node must be missing from a map that lacks replicas.
 func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if !f.Restarting {
 		return nil
@@ -203,13 +213,15 @@ func (d *decision) getsReplicas(doc store.BucketDoc) bool {
 	return planner.LacksReplicas(doc) && (isBusy || mayReturn || isRebuildPending)
 }
 
-// canSpareTime reports whether a stop has more left than it reserves for its handover: half of its
-// time, or [ampleTime] if that is less.
+// canSpareTime reports whether a stop can afford to keep waiting: it has more time left than it
+// reserves for its own handover. It reserves half of the time from its first mark to its deadline,
+// but no more than [ampleTime].
 func (f *facts) canSpareTime(n node, progress *stopProgress) bool {
 	return f.timeLeft(n) > min(f.At.Sub(progress.seenAt), ampleTime)
 }
 
-// hasMoved reports whether a handover has taken anything from a node.
+// hasMoved reports whether a handover has taken anything from a node: it has failed the node over,
+// or has moved at least one of the node's actives.
 func (f *facts) hasMoved(name string) bool {
 	hasLeft := f.Return(name).Planned && slices.Contains(f.FailedOver, name)
 	if hasLeft {

@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// forWanted restricts an entry of the priorities to calls of Reconcile.
+// forWanted wraps an entry of [priorities], so that the entry only offers steps while there is a
+// goal to pursue.
 func forWanted(offer func(*decision)) func(*decision) {
 	return func(d *decision) {
 		if d.pursuesGoal() {
@@ -24,13 +25,16 @@ func forWanted(offer func(*decision)) func(*decision) {
 	}
 }
 
-// pursuesGoal reports whether there is a goal, and no operation is changing the members that its
-// status describes.
+// pursuesGoal reports whether steps towards a goal may be chosen. There must be a goal, and the
+// goal's status must still describe the members. So the orchestrator's state must be the same as in
+// that status, and no operation may be running except a rebuild or a failback.
 func (f *facts) pursuesGoal() bool {
 	return f.Goal != nil && f.Goal.State == f.State && (f.State == cluster.Idle || f.Run.Yields())
 }
 
-// offerUrgently lets s interrupt a rebuild. Retries don't, because they could starve the rebuild.
+// offerUrgently offers s, and lets it interrupt a running rebuild or failback. The retry of a
+// failed step doesn't interrupt, because repeated interruptions could keep the rebuild from ever
+// finishing. A failure during the warm-up doesn't count, since it has interrupted nothing.
 func (d *decision) offerUrgently(s *step) {
 	cause := d.memory.failures[s.subject()].cause
 	s.interrupts = cause == nil || errors.As(cause, new(warmUpError))
@@ -56,8 +60,8 @@ func (d *decision) offerFailover() {
 	}
 }
 
-// needsFailover reports whether m has to be failed over. It returns false for a wanted node that is
-// merely down, which is left to automatic failover.
+// needsFailover reports whether m has to be failed over to reach the goal. It returns false for a
+// wanted node that is merely down, because that case is left to automatic failover.
 func (d *decision) needsFailover(m member) bool {
 	mayHelp := func(err error) bool {
 		return !errors.Is(err, cluster.ErrStopped) && !errors.Is(err, cluster.ErrCopiesInDoubt) &&
@@ -70,7 +74,10 @@ func (d *decision) needsFailover(m member) bool {
 		awaits := func(doc store.BucketDoc) bool { return d.AwaitedBy(doc, []string{m.Name}) != nil }
 		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
 		return d.isReplaced(m) || (isUnfinished && m.isDead())
-	case !m.isNeeded: // if it can't be removed, it must at least not count when balance is judged
+	case !m.isNeeded:
+		// The node is unwanted and has no copies in the maps, so it would usually just be removed.
+		// If it can't be removed, it is failed over, so that the cluster can count as balanced
+		// without it.
 		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
 	}
 	return m.isDead() || (m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp)))
@@ -82,16 +89,18 @@ type refusedAddresses struct {
 	byNode map[string]error
 }
 
-// isReplaced reports whether a member's data is neither at its old address nor at the wanted one.
+// isReplaced reports whether a member's machine has been replaced: its data is neither at its old
+// address nor at the wanted one.
 func (d *decision) isReplaced(m member) bool {
 	isAnotherEngine := d.memory.hasFailed(followStep, func(err error) bool {
 		refused, _ := errors.AsType[refusedAddresses](err)
 		why := refused.byNode[m.Name]
 		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
 	})
-	// Without an agent, an engine that has taken over the member's old address is mistaken for the
-	// member. But if the new address belongs to a member with data, the caller may just have mixed
-	// up two working nodes.
+	// A member without an agent may look alive although it is gone, because another node's engine
+	// that has taken over its old address is mistaken for it. So such a member also counts as
+	// replaced if another node is wanted at its old address. But if its wanted address belongs to a
+	// member with data, it doesn't count: the caller may just have mixed up two working nodes.
 	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
@@ -117,7 +126,9 @@ func (d *decision) offerMembers() {
 	}
 	for _, m := range d.Goal.members {
 		switch {
-		case m.isActive, !m.isWanted && !m.isNeeded: // an unwanted node is added back if vbuckets have to move away from it
+		case m.isActive, !m.isWanted && !m.isNeeded:
+			// There is nothing to add back. An unwanted node is only added back if it still has
+			// vbuckets, which a rebalance then has to move away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
 		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
@@ -132,12 +143,15 @@ func (d *decision) offerMembers() {
 	}
 }
 
+// mayDiscard reports whether a member's old copies may be saved and then deleted when it rejoins.
+// They may not if they could have writes that the cluster has lost.
 func (d *decision) mayDiscard(m member) bool {
 	return d.Rejoining[m.Name] && d.missingWrites(m.Name) == ""
 }
 
-// offerRebalance offers a rebalance if one is needed. The cluster doesn't shrink while a
-// replacement is late, or if too few nodes would be left for the replicas.
+// offerRebalance offers a rebalance if the goal needs one. No node is taken out while a wanted node
+// isn't ready yet, because that node may be the replacement, unless the leaving node occupies a
+// wanted node's address. Nor is a node taken out if too few nodes would be left for the replicas.
 func (d *decision) offerRebalance() {
 	g := d.Goal
 	if g.has(func(m member) bool { return m.isNeeded && !m.isUsable() }) || slices.ContainsFunc(g.Buckets, isBlocked) {
@@ -156,11 +170,13 @@ func (d *decision) offerRebalance() {
 		d.offer(s)
 	}
 	switch inTheWay := lists.Intersect(leaving, g.names(func(m member) bool { return m.isInTheWay })); {
-	case dropsReplicas:
+	case dropsReplicas: // judgeGoal asks the operator to accept fewer replicas
 	case len(inTheWay) > 0 && len(present) == 1:
 		d.waitf("no other node can take the data of %s", inTheWay[0])
-	case len(inTheWay) > 0: // a wanted node can only join once this one has left
-		offer(lists.Exclude(present, inTheWay[0]), nil) // its removal is a step of its own, because the rebalance may find a loss
+	case len(inTheWay) > 0: // a wanted node can only join once the member at its address has left
+		// The member is only emptied here. Removing it is a step of its own, because the rebalance
+		// may reveal a loss, and the member may have the lost writes.
+		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
 		if needsRebuild && len(present) > len(needed) { // a rebuild can't use the new nodes
@@ -168,12 +184,16 @@ func (d *decision) offerRebalance() {
 		}
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
-	default: // a single node has no replicas, so the old copies remain the last resort
+	default:
+		// If only one node is wanted, a bucket can't have its replicas. The data then doesn't count
+		// as balanced, so that failed-over nodes aren't removed: their old copies are the only
+		// fallback.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }
 
-// isBlocked reports whether a bucket's rebalance would fail, or it is too early to tell.
+// isBlocked reports whether a rebalance of the bucket would fail, or whether the status can't say
+// yet that it wouldn't.
 func isBlocked(b cluster.BucketStatus) bool {
 	return b.Hold != "" || b.Checked.IsZero() || b.Map.Planning || slices.ContainsFunc(b.Held, needsChoice)
 }
@@ -185,9 +205,10 @@ func needsChoice(h cluster.HeldVBucket) bool {
 func (d *decision) offerRemovals() {
 	for _, m := range d.Goal.members {
 		switch missing := d.missingWrites(m.Name); {
-		case m.isWanted:
-		// A failed-over node's old copies are a last resort until the replicas have been rebuilt.
+		case m.isWanted: // it stays
 		case m.isNeeded, !d.isBalanced && !m.isActive && !m.isInTheWay:
+			// A failed-over node also stays until the data is balanced. Until the replicas have
+			// been rebuilt, its old copies are the only fallback.
 			d.waitf("%s has yet to leave", m.Name)
 		case missing != "":
 			d.askConsent(fmt.Errorf("%s may have writes that the cluster lacks: %s", m.Name, missing), "RemoveNode")
@@ -199,7 +220,9 @@ func (d *decision) offerRemovals() {
 	}
 }
 
-// judgeGoal completes d.result, also with the losses that no step can avoid.
+// judgeGoal completes d.result after all steps have been offered. It says whether the goal is
+// reached, and what is still awaited. It also reports the losses that no step can avoid, and that
+// an operator has to accept.
 func (d *decision) judgeGoal() {
 	g := d.Goal
 	for _, b := range g.Buckets {
@@ -233,8 +256,10 @@ func (d *decision) judgeGoal() {
 	d.result.Waiting = lists.Union(d.result.Waiting, g.unmet())
 }
 
-// reportEmptied says so if the documents of emptied vbuckets can still be recovered, because
-// acknowledging the loss ends the protection of the copies that have them.
+// reportEmptied asks the operator to accept the loss of vbuckets that were recreated empty. If old
+// copies of those vbuckets have come back, it also says how to recover their documents. The
+// operator needs to know that first, because those copies are no longer protected once the loss is
+// acknowledged.
 func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLoss) {
 	err := fmt.Errorf("in bucket %q, %s", b.Name, loss)
 	call := "AcknowledgeLosses"
@@ -246,8 +271,9 @@ func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLo
 	d.askConsent(err, call)
 }
 
-// explain adds the state of a step to d.result. It gives the last failure even during a retry, so
-// that the result doesn't flicker.
+// explain adds a line about a step to d.result. If the step's last attempt has failed, the line
+// gives that failure instead of the argument state. It does so even while the step is being
+// retried, so that the result doesn't flicker.
 func (d *decision) explain(s *step, state string) {
 	cause := d.memory.failures[s.subject()].cause
 	switch call := consentFor(s.kind, cause); {
@@ -262,8 +288,8 @@ func (d *decision) explain(s *step, state string) {
 	}
 }
 
-// consentFor returns the call with which an operator can override the refusal in err, or "" if err
-// is not a refusal that protects data.
+// consentFor returns the name of the library call with which an operator can override the refusal
+// in err. It returns "" if err is not a refusal that protects data.
 func consentFor(k kind, err error) string {
 	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
 	lost, isLost := errors.AsType[*cluster.LostVBuckets](err)

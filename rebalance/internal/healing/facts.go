@@ -19,8 +19,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// gatherFacts takes a snapshot of the cluster without querying any node. It leaves the fields unset
-// that only the process knows. g may be nil.
+// gatherFacts takes a snapshot of the cluster without querying any node. The goal g may be nil.
+// Some fields depend on the state of the process, such as the witnesses, the survey and the
+// history. gatherFacts leaves those unset.
 func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*facts, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
@@ -83,8 +84,11 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	return f, err
 }
 
-// add puts a member into the lists that it belongs to. A call for permission that doesn't have the
-// turn only shows in f.Marked.
+// add puts a member into the lists of f that it belongs to. The argument last is the previous
+// decision.
+//
+// A mark that no longer counts is removed from the node. The mark of a call for permission that
+// doesn't have the turn is only kept in f.Marked, so that the waiting call affects no other rule.
 func (f *facts) add(n node, isActive bool, last *decision) {
 	n.InRestartWindow = f.Dates.isRecent(f.StoppedAt(n.Name), f.At)
 	if f.isMarked(n) {
@@ -106,8 +110,10 @@ func (f *facts) add(n node, isActive bool, last *decision) {
 	f.FailedOver = append(f.FailedOver, n.Name)
 }
 
-// classifyFailedOver finds out which of the nodes that were failed over automatically still have
-// copies. It sets f.Unfinished, and moves the nodes that a bucket waits for from f.Away to f.Nodes.
+// classifyFailedOver finds out which of the nodes that were failed over automatically are still in
+// a bucket. There are two cases. If the failover has skipped the bucket, the bucket waits for the
+// node, and the node is moved from f.Away to f.Nodes. If the failover has begun in the bucket but
+// wasn't completed, the node is added to f.Unfinished.
 func (f *facts) classifyFailedOver(automatic []string) {
 	if len(automatic) == 0 {
 		return
@@ -148,7 +154,8 @@ func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// findDamage sets f.Conflicts, f.Losses, f.InSync, f.Refilling and f.Diverged.
+// findDamage reads what is known about the state of the copies. It sets f.Conflicts, f.Losses,
+// f.InSync, f.Refilling and f.Diverged.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.KnowsDamage = true
 	f.Losses = map[string][]cluster.PossibleLoss{}
@@ -190,14 +197,15 @@ func (f *facts) replicaWitnesses(name string) (replicaWitnesses []string) {
 	return replicaWitnesses
 }
 
-// A probe asks this many agents at a time, and waits probeTimeout for their answers.
+// A probe asks the agents in groups of the size probers, and waits for up to probeTimeout for the
+// answers of each group.
 const (
 	probers      = 3
 	probeTimeout = 3 * time.Second
 )
 
-// probe asks agents to contact a node's engine, and returns those that could not reach it. It
-// returns nil if any of them could.
+// probe asks other agents to contact a node's engine, and returns the agents that could not reach
+// it. It returns nil if any agent could reach the engine, or if no agent has answered.
 func (s *Service) probe(ctx context.Context, name string, agents []string) []string {
 	for some := range slices.Chunk(agents, probers) {
 		gone, failed := engineconn.Each(some, func(agent string) (bool, error) {

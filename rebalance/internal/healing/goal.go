@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// goal is what a call of [Service.Reconcile] adds to the facts.
+// goal is what a call of [Service.Reconcile] adds to the facts: the nodes that the cluster should
+// have, and the cluster's status at the time of the call.
 type goal struct {
 	cluster.Status
 	// Now is a time just before the status was read.
@@ -26,11 +27,12 @@ type goal struct {
 	members     []member
 }
 
-// member compares a member with the goal.
+// member is a member of the cluster, together with what the goal wants of it.
 type member struct {
 	cluster.Member
 	health cluster.NodeStatus
-	// wanted is zero if the member should leave. isNeeded means that a bucket depends on it.
+	// wanted is the member's entry in the goal's list of nodes. It is zero, and isWanted is false,
+	// if the member should leave. isNeeded means that a bucket depends on the member.
 	wanted                       cluster.Node
 	isWanted, isActive, isNeeded bool
 	// isInTheWay means that another node is wanted at the member's address.
@@ -38,7 +40,7 @@ type member struct {
 	isStopping bool
 }
 
-// compare sets g.members.
+// compare compares each member with the wanted nodes, and puts the results into g.members.
 func (g *goal) compare(f *facts) {
 	for _, stored := range g.Members {
 		m := member{Member: stored, isActive: stored.Membership == cluster.Active, isStopping: f.member(stored.Name).isStopping()}
@@ -77,7 +79,8 @@ func (g *goal) situation() string {
 	return fmt.Sprint(slices.Sorted(slices.Values(parts)))
 }
 
-// needsRepair reports whether a rebuild of the bucket would fail.
+// needsRepair reports whether a bucket has to be repaired before its replicas can be rebuilt: one
+// of its nodes is unusable, vbuckets are lost, or [isBlocked] applies.
 func (g *goal) needsRepair(doc store.BucketDoc) bool {
 	return g.has(func(m member) bool { return !m.isUsable() && catalog.Needs(doc, m.Name) }) ||
 		slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Name == doc.Name && (isBlocked(b) || b.Map.Lost > 0) })

@@ -17,22 +17,25 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file carries out the decisions of decision_handover.go.
+// This file carries out the steps of a handover, and sends the answers to the marked nodes. "One
+// reboot, from start to end" in the package documentation describes the steps.
 
 const (
 	// stopPollInterval is the interval between snapshots while a node hands over.
 	stopPollInterval = 200 * time.Millisecond
-	// releaseTimeout bounds each part of a release.
+	// releaseTimeout is the timeout for storing a stop, and also the timeout for sending an answer.
 	releaseTimeout = 5 * time.Second
 )
 
-// releaseEnded is the message that ends an attempt to release a node.
+// releaseEnded is the message that the process receives when an attempt to release a node has
+// ended.
 type releaseEnded struct {
 	progress *stopProgress
 	event    stopEvent
 }
 
-// serveStops stores clean stops, and answers the marked nodes.
+// serveStops carries out what a decision says about stops, apart from its step. It updates the
+// stored stops, interrupts a rebalance that is in the way, and sends the final and interim answers.
 func (p *process) serveStops(c *actors.Context, d *decision) {
 	begun, over := d.stopChanges()
 	isSaving := len(p.edits) > 0 // the queued edits may already have these changes
@@ -77,7 +80,7 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		if isInterimAnswerDue {
 			progress.answered = d.At
 			c.Go(func(ctx context.Context) any {
-				_ = p.answer(ctx, name, a) // it is repeated, and the node reports a long silence
+				_ = p.answer(ctx, name, a) // the answer is repeated every second, and the caller reports it if none arrives
 				return nil
 			})
 		}
@@ -90,6 +93,8 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 	return s.Agents.AnswerStop(ctx, node, a)
 }
 
+// release stores the outcome of a stop, and then sends the final answer. It only returns an error
+// if the answer couldn't be delivered.
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
 	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true}
@@ -113,12 +118,16 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	return nil
 }
 
-// errTurnNotStored means that the next leader might permit another stop.
+// errTurnNotStored means that the stored stop couldn't be written. The next leader then wouldn't
+// know that this node is stopping, and might permit another stop at the same time.
 var errTurnNotStored = errors.New("its turn could not be stored")
 
+// recordStop stores what has to be on record before a node is released: its stored stop, any
+// incident, and the branches of all copies.
 func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error {
 	n, timeout := r.node, releaseTimeout
-	if left := n.Machine.Stop.Deadline.Sub(at); left > releaseTime/2 { // the answer can still arrive in time
+	// If the answer can still arrive before the deadline, a slow store must not make it late.
+	if left := n.Machine.Stop.Deadline.Sub(at); left > releaseTime/2 {
 		timeout = min(timeout, left-releaseTime/4)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -134,8 +143,12 @@ func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error
 	return errors.Join(err, s.recordBranches(ctx))
 }
 
-// recordBranches stores the failover log branches of all copies, which later prove that their
-// engines have stopped cleanly. Moves may have built or deleted copies since the last poll.
+// recordBranches polls all copies, and stores the branch of the failover log that each copy is on.
+// If a copy is still on that branch after a restart, its engine has stopped cleanly, and has lost
+// nothing. The regular polls aren't enough, because moves may have built or deleted copies since
+// the last one.
+//
+// If a rebalance was interrupted, recordBranches also has the buckets repaired.
 func (s *Service) recordBranches(ctx context.Context) error {
 	docs, err := s.Buckets.List(ctx)
 	if err != nil {
@@ -155,7 +168,8 @@ func (s *Service) recordBranches(ctx context.Context) error {
 	return err
 }
 
-// prepareHandover stores the stop, and which actives the node has to get back.
+// prepareHandover runs before the first move of a handover. It stores the node's stop, and a
+// failback that lists the actives that the node has to get back.
 func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 	name := next.nodes[0]
 	return s.edit(ctx, func(h *catalog.Healing) {
@@ -166,9 +180,11 @@ func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 	})
 }
 
-// awaitDisks lets the durable writes commit that need the stopping node, as long as its deadline
-// allows. A [persistStep] also waits until all other copies have everything on disk. All buckets
-// wait together, so that they share one round of each flusher.
+// awaitDisks waits until the durable writes that still need the stopping node have been committed.
+// For a [persistStep], it also waits until all other copies have written everything to disk. It
+// gives up when the stop's deadline comes close.
+//
+// The waits of all buckets run in parallel, so that all buckets write to disk during the same time.
 func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 	f, name := next.basis, next.nodes[0]
 	left := max(f.timeLeft(f.marked(name))-windDownTime/2, releaseTime)
@@ -187,8 +203,8 @@ func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 	return waits.Wait()
 }
 
-// leave fails a stopping node over in the buckets where it has no active. No other operation may be
-// running.
+// leave fails a stopping node over in the buckets in which it has no active left. The caller must
+// ensure that no other operation is running.
 func (s *Service) leave(ctx context.Context, next *step) error {
 	f, err := s.recheck(ctx, next)
 	if err != nil {

@@ -51,8 +51,10 @@ func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	return steps
 }
 
-// incidentOf adds the steps in seen to the open incident of a refused failover of any of the nodes,
-// or else to a new incident. It returns the incident's index.
+// incidentOf finds or begins the incident for a failover of the given nodes, and returns its index.
+// If the last incident is a refused failover of any of these nodes and is still open, it is
+// continued. Otherwise a new incident begins. The steps in the argument seen are added, unless the
+// incident already has them.
 func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
 	i := len(h.Incidents) - 1
 	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
@@ -69,9 +71,10 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 	return i
 }
 
-// recordRefusal records a refusal, unless it repeats the last one, which another manager may have
-// recorded. If seen is empty, the refusal is for an unfinished failover, whose incident already
-// gives the reason.
+// recordRefusal records a refused failover as an incident, unless the last incident already has the
+// same refusal, perhaps from another manager. The argument seen describes how the nodes went down.
+// If it is empty, the refusal concerns an unfinished failover, and isn't recorded, because that
+// failover's incident already gives the reason.
 func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
 	if len(seen) == 0 {
 		return
@@ -113,7 +116,8 @@ func endRefusal(h *catalog.Healing, at time.Time, text string) {
 	h.Incidents[last].ToDo = ""
 }
 
-// refusalOver returns why the open refusal no longer applies, or "".
+// refusalOver returns the text with which to close the open incident of a refused failover, if that
+// refusal no longer applies. Otherwise it returns "".
 func (f *facts) refusalOver() string {
 	last := len(f.Incidents) - 1
 	if last < 0 || f.Incidents[last].ToDo == "" {
@@ -159,7 +163,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 		subject += " only in " + advice.Buckets(slices.Sorted(maps.Keys(p.scope)))
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
-	if p.isHandover { // no limit applies, and even a node that is leaving returns, because its copies may be needed
+	if p.isHandover {
+		// The limit max_nodes doesn't apply to a handover, so the text doesn't mention it. And the
+		// node returns even if a rebalance was removing it, because its copies may be needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -239,10 +245,12 @@ func (f *facts) rebuildResult() string {
 // failover.
 func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster.Incident {
 	var failedOver, awaited []string
-	leaving := doc.Healing.Leaving.Emptying() // the status says how to finish that, whereas a plain rebalance would undo it
+	// The nodes that a failed rebalance was removing get no advice here. The usual advice is a
+	// plain rebalance, which would undo their removal. The status says how to finish it instead.
+	leaving := doc.Healing.Leaving.Emptying()
 	for _, m := range doc.Members {
 		switch i := slices.IndexFunc(returns, func(r cluster.Return) bool { return r.Node == m.Name }); {
-		case m.Membership != cluster.FailedOver, slices.Contains(leaving, m.Name):
+		case m.Membership != cluster.FailedOver, slices.Contains(leaving, m.Name): // it needs no advice
 		case i < 0, returns[i].Manual:
 			failedOver = append(failedOver, m.Name)
 		case returns[i].At.IsZero() && !returns[i].Running && !returns[i].Planned:
@@ -251,14 +259,16 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// Buckets are still waiting for these nodes, so don't advise a rebalance: it
-		// would be refused.
+		// If an open refusal names failed-over nodes, buckets are still waiting for those nodes.
+		// Don't advise a rebalance for them, because it would be refused.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// A node that is out although its failover is neither counted nor awaits a return has
-			// been back since, or an operator has taken charge of it.
+			// A node of this incident may be failed over now for a later reason: it has been back
+			// since, or an operator has taken charge of it. That is assumed if the incident's
+			// failover isn't counted and the node has no pending return. The incident then gives no
+			// advice about the node.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

@@ -14,56 +14,70 @@ import (
 )
 
 const (
-	// pollInterval is the usual interval between snapshots. A gap longer than suspendGap suggests
-	// that the manager was suspended.
+	// pollInterval is the usual interval between snapshots. If two snapshots are more than
+	// suspendGap apart, the manager was probably suspended, and doesn't know what happened in
+	// between.
 	pollInterval = time.Second
 	suspendGap   = 3 * time.Second
 	// firstWait is the initial interval between snapshots while a decision waits for nodes to
-	// answer. It doubles, up to pollInterval.
+	// answer. The interval then doubles, up to pollInterval.
 	firstWait = 10 * time.Millisecond
 	// steady is how long the set of down nodes must be stable, so that nodes that fail together are
 	// handled together.
 	steady = 5 * time.Second
-	// maxCheckInterval is the longest interval between checks of the same nodes. The interval
-	// starts at pollInterval, and doubles.
+	// maxCheckInterval is the longest interval between two checks of whether the same nodes can be
+	// failed over. The interval starts at pollInterval, and doubles after each check.
 	maxCheckInterval = 10 * time.Second
-	// restartTime is the minimum downtime before the failover of an engine that is warming up or
-	// shutting down, and so likely to be back soon. It only applies with automatic add-back, where
-	// the After setting is usually short.
+	// restartTime is how long an engine is given to restart. An engine that is warming up or was
+	// shut down cleanly is likely to be back soon, so it isn't failed over before it has been down
+	// for this long. That only applies with automatic add-back, where the After setting is usually
+	// short.
+	//
+	// It is also the length of the restart window that follows a stored stop.
 	restartTime = 2 * time.Minute
 )
 
 // machine decides which nodes have been down for long enough, and when to check whether they can be
 // failed over.
 type machine struct {
+	// last is the latest snapshot.
 	last facts
-	// began is when the downtime timers were last reset.
+	// began is when the downtime timers were last reset. No node's downtime counts from before that
+	// time.
 	began time.Time
-	// since is when each suspect node last worked.
+	// since has the start of each suspect node's downtime, which is usually when the node last
+	// worked.
 	since map[string]time.Time
-	// down are the active members that are confirmed down and hold copies, and changed is when that
-	// set last changed.
-	down    []string
+	// down names the active members that are confirmed down and hold copies. Each of them has an
+	// entry in the field since.
+	down []string
+	// changed is when the set in the field down last changed.
 	changed time.Time
 	// returned is the last time that a node came back after its failover had become due.
 	returned time.Time
-	// cutOff means that a failover was refused for lack of a majority. The timers are reset when
-	// the majority is back.
+	// cutOff means that a failover was refused for lack of a majority, so the manager itself may be
+	// cut off. The timers are reset when the majority is back.
 	cutOff bool
 	disks  disks
 
-	// checking means that a check is running. checked lists the nodes of the last check, next is
-	// when to repeat that check, and interval is the next backoff interval.
+	// checking means that a check is running. A check asks the remaining copies whether a failover
+	// would be safe, and carries the failover out if the mode is "on". At most one check runs at a
+	// time.
 	checking bool
-	checked  []string
+	// checked names the nodes of the latest check. It is nil if that check's result no longer
+	// applies.
+	checked []string
+	// next is when the check of the same nodes may be repeated, and interval is the delay that will
+	// follow that repetition.
 	next     time.Time
 	interval time.Duration
-	// decision is nil if no node has been down for too long.
+	// decision is the latest decision to fail nodes over, or to refuse that. It is nil if no node
+	// has been down for too long.
 	decision *cluster.AutoFailoverDecision
 }
 
-// observe processes the next snapshot, and marks bad disks in it. It returns the nodes whose
-// failover must be checked now, or nil. Pass the result of the check to
+// observe processes the next snapshot, and sets BadDisk on the nodes in it. It returns the nodes
+// whose failover must be checked now, or nil. Pass the result of the check to
 // [machine.handleCheckResult].
 func (m *machine) observe(f *facts) (check []string) {
 	if m.mustReset(f) {
@@ -81,7 +95,9 @@ func (m *machine) observe(f *facts) (check []string) {
 	}
 	m.follow(f)
 	nodes := m.dueNodes()
-	if nodes == nil && !f.hasMajority() { // there may be no witness left to confirm that they are down
+	if nodes == nil && !f.hasMajority() {
+		// There may be no witness left to confirm that the suspects are down, but the refusal must
+		// still be reported.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -95,7 +111,9 @@ func (m *machine) observe(f *facts) (check []string) {
 	case len(nodes) == 0:
 		m.checked, m.decision = nil, nil
 		return nil
-	case onlyWaiting && f.whyBusy() != nil && m.decision != nil: // "busy" would hide why the buckets wait
+	case onlyWaiting && f.whyBusy() != nil && m.decision != nil:
+		// Keep the last decision, which says why buckets are waiting for their nodes. A refusal
+		// because the manager is busy would hide that reason.
 		return nil
 	}
 	if err := cmp.Or(f.refusal(nodes), f.whyBusy()); err != nil {
@@ -113,8 +131,8 @@ func (m *machine) observe(f *facts) (check []string) {
 	return nodes
 }
 
-// mustReset reports whether the downtime timers must be reset. A failover doesn't reset them: other
-// nodes that are down have been down all along.
+// mustReset reports whether the downtime timers must start again from zero. A failover of some
+// nodes doesn't reset them, because it doesn't change how long the other nodes have been down.
 func (m *machine) mustReset(f *facts) bool {
 	all := func(node) bool { return true }
 	joined := len(lists.Exclude(f.names(all), m.last.names(all)...)) > 0
@@ -128,12 +146,12 @@ func (m *machine) follow(f *facts) {
 	for _, n := range f.Nodes {
 		at, known := m.since[n.Name]
 		switch {
-		case !n.isSuspect():
-		case n.isInCrashLoop(): // it would never be down for long enough at a stretch
+		case !n.isSuspect(): // it has no downtime
+		case n.isInCrashLoop(): // count from its first crash, or it would never be down for long enough
 			since[n.Name] = latest(m.began, n.CrashingSince)
 		case known:
 			since[n.Name] = at
-		case n.Silent(): // silence is detected late, so backdate it
+		case n.Silent(): // silence is only detected after f.Frozen, so the downtime began earlier
 			since[n.Name] = latest(m.began, n.Since, f.At.Add(-f.Frozen))
 		case !n.LastHeard.IsZero():
 			since[n.Name] = latest(m.began, n.LastHeard, f.At.Add(-f.Frozen))
@@ -143,8 +161,9 @@ func (m *machine) follow(f *facts) {
 	}
 	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
-		// Nothing is gained by failing over a node without copies, unless it is being added back:
-		// it may have joined a bucket, and would block the rebuild.
+		// Nothing is gained by failing over a node that has no copies. The exception is a node that
+		// is being added back: it may already have joined a bucket, and would then block that
+		// bucket's rebuild.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
@@ -176,8 +195,10 @@ func (m *machine) isOverdue(name string) bool { return !m.last.At.Before(m.deadl
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
-// dueAt returns when to decide about the nodes that are down. It waits for nodes that went down
-// later, but by at most one more After period.
+// dueAt returns when to decide about the nodes that are down. Nodes that fail at about the same
+// time should be failed over together. So the decision waits until each of them has been down for
+// long enough, and the set has stopped changing. But it waits for at most one After period beyond
+// the first node's deadline, unless an overdue node has only just come back.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time
@@ -195,9 +216,10 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
-// awaitedNodes returns the nodes that hold copies and may have gone down too. They delay a decision
-// that is otherwise due. A killed engine is noticed at once, but an unresponsive one only after a
-// timeout, and witnesses may then have to confirm the outage.
+// awaitedNodes returns the nodes that hold copies and may have gone down too, although that isn't
+// known yet. They delay a decision that is otherwise due. The reason is that outages are noticed at
+// different speeds. A killed engine is noticed at once. An unresponsive engine is only noticed
+// after a timeout, and witnesses may then have to confirm the outage.
 func (m *machine) awaitedNodes() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
@@ -219,7 +241,7 @@ func (m *machine) awaitedNodes() []string {
 	return catalog.InChains(f.Buckets, names)
 }
 
-// dueNodes returns the nodes to decide on, or nil.
+// dueNodes returns the nodes whose failover has to be decided now, or nil.
 func (m *machine) dueNodes() (nodes []string) {
 	if len(m.awaitedNodes()) > 0 {
 		return nil
@@ -243,8 +265,8 @@ func (m *machine) wait() time.Duration {
 	return pollInterval
 }
 
-// handleCheckResult records the result of a check, including the failover if the mode is "on". It
-// ignores a check that began before a timer reset.
+// handleCheckResult records the result of a check. If the mode is "on", that includes the result of
+// the failover itself. A check that began before the timers were reset is ignored.
 func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {

@@ -14,7 +14,8 @@ import (
 type Managers struct {
 	Leader   store.Standby
 	Standbys []store.Standby
-	// Wanted is how many there should be, and Listed has their URLs. Either may be unknown.
+	// Wanted is how many managers there should be, or 0 if that is unknown. Listed has their URLs,
+	// or is empty if those are unknown.
 	Wanted int
 	Listed []string
 }
@@ -26,8 +27,9 @@ type ManagerProblem struct {
 	Reason string
 }
 
-// Problems lists the managers that are unfit or missing. As in the status, a standby that isn't
-// listed doesn't make up for one that is.
+// Problems lists the managers that are unfit to lead, or missing. A standby whose URL isn't in
+// m.Listed doesn't make up for a listed manager that is missing. The status counts managers in the
+// same way.
 func (m Managers) Problems() (problems []ManagerProblem) {
 	isStray := func(s store.Standby) bool {
 		return s.URL != "" && len(m.Listed) > 0 && !slices.Contains(m.Listed, s.URL)

@@ -35,8 +35,8 @@ type plan struct {
 }
 
 // plan divides the buckets of the given nodes into those that can be failed over and those that
-// must wait. refused holds, by bucket, the refusals found by querying the copies; it is nil before
-// that query.
+// must wait. The argument refused has, by bucket, the refusals that were found by querying the
+// copies. It is nil before that query.
 func (f *facts) plan(nodes []string, refused map[string]error) plan {
 	p := plan{scope: failover.Scope{}, waiting: waitingBuckets{}}
 	var left, awaited []string
@@ -77,8 +77,10 @@ func (p plan) isWithin(earlier plan) bool {
 	return true
 }
 
-// otherCopies refuses the failover of a bucket unless each vbucket on the given nodes also has
-// copies on other nodes, and all of those other nodes are up.
+// otherCopies returns a refusal unless the bucket has other copies to take over from the given
+// nodes. Each vbucket on those nodes must also have copies on other nodes, and all of those other
+// nodes must be up. If a node to fail over still answers, one of the copies that could replace each
+// of its actives must also be on a node that isn't full.
 func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.Part) error {
 	up, gone := f.names(node.up), lists.Union(nodes, lists.Intersect(f.Unfinished, part.Nodes))
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
@@ -95,7 +97,8 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 			return refuse(cluster.RefusedNoCopy, "%s", lost.Losses())
 		}
 		silent = lists.Union(silent, lists.Exclude(left, up...))
-		// A node with a bad disk still serves reads.
+		// A node with a bad disk still serves reads. So failing it over gains nothing if all the
+		// nodes that could take over are full too.
 		if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
 			successors = lists.Union(successors, left)
 		}
@@ -114,7 +117,8 @@ type waitingBuckets map[string]error
 
 func (w waitingBuckets) names() []string { return slices.Sorted(maps.Keys(w)) }
 
-// precedence decides which reason a refusal gives if the buckets have different ones.
+// precedence orders the reasons for a refusal. If the buckets wait for different reasons, the
+// refusal as a whole gives the one that comes first in this list.
 var precedence = []cluster.AutoFailoverRefusal{
 	cluster.RefusedNoCopy, cluster.RefusedFull, cluster.RefusedCopiesSilent, cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy,
 	cluster.RefusedDurableMajority, cluster.RefusedConflict, cluster.RefusedBusy, cluster.RefusedOther,

@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// probes has an entry for each node whose agent is unresponsive, unless at least two replicating
-// nodes can serve as witnesses.
+// probes has the probe of each node whose agent is unresponsive. A probe asks other agents to
+// contact the node's engine, and those that fail become witnesses of the outage. A node needs no
+// probe if at least two nodes replicate from it, because they already serve as witnesses.
 type probes map[string]*probe
 
 // probe tracks the attempts of other agents to reach a node's engine.

@@ -34,16 +34,19 @@ type process struct {
 	timer   actors.Timer
 	probes  probes
 	memory  *memory
-	// survey is the latest result.
+	// survey is the result of the latest survey, and isSurveying means that the next one is
+	// running.
 	survey      survey
 	isSurveying bool
-	// operatorRun is the ID of an operator's last rebalance. replaced is the rebuild that was
-	// pending when that rebalance started.
+	// operatorRun is the ID of the last rebalance that an operator has started. The field replaced
+	// is the rebuild that was pending at that time. If the rebalance fails before it has moved
+	// anything in some bucket, that rebuild becomes pending again.
 	operatorRun string
 	replaced    *catalog.PendingRebuild
 	// cancel cancels the latest automatic step of each kind.
 	cancel map[kind]context.CancelFunc
-	// edits is the queue of changes to store. Those at the front are being written.
+	// edits is the queue of changes to the stored [catalog.Healing]. A change stays in the queue
+	// until its write has ended, so a write is running exactly while the queue isn't empty.
 	edits []func(*catalog.Healing)
 }
 
@@ -54,7 +57,8 @@ type (
 		probe     *probe
 		witnesses []string
 	}
-	// decided means that a failover is starting, and tried that an attempt has ended.
+	// The message decided means that a failover is starting. The message tried means that an
+	// attempt at a failover has ended.
 	decided struct{ plan plan }
 	tried   struct {
 		nodes []string
@@ -66,14 +70,16 @@ type (
 		ctx  context.Context
 		goal *goal
 	}
-	// stepTaken means that a step is over, or has started run. Automatic steps have no caller.
+	// stepTaken means that a step is over, or has started the rebalance in the field run. The field
+	// caller is the call of Reconcile to answer. It is unset for automatic steps.
 	stepTaken struct {
 		*decision
 		caller actors.From
 		run    *orchestrator.Run
 		err    error
 	}
-	// runEnded has a nil report if the orchestrator has died.
+	// runEnded means that the rebalance of a step has ended. Its report is nil if the orchestrator
+	// has died.
 	runEnded struct {
 		step   *step
 		report *cluster.Report
@@ -213,7 +219,9 @@ func (p *process) untilPoll() time.Duration {
 	return p.machine.wait()
 }
 
-// heal decides on a snapshot, and begins the step if it is automatic.
+// heal makes all decisions for a snapshot, and acts on them. It starts the check of a failover if
+// one is due, serves the stops, and begins the chosen step if that step is automatic. The caller
+// has to begin a step towards a goal.
 func (p *process) heal(c *actors.Context, f *facts) *decision {
 	if f.Settings.Mode == cluster.AutoFailoverOff {
 		p.machine = machine{checking: p.machine.checking}
@@ -242,7 +250,7 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 	}
 	d := decide(f, p.memory)
 	if why := d.rebuildWaitsFor(); why != "" && why != p.latestDecision().rebuildWaitsFor() {
-		if errors.Is(d.rebuildWait(), errReturnIsFaster) { // as in any long return
+		if errors.Is(d.rebuildWait(), errReturnIsFaster) { // this is normal during a long return
 			p.log.Info("rebuild_waits", "reason", why)
 		} else {
 			p.log.Warn("rebuild_waits", "reason", why)
@@ -314,7 +322,8 @@ func (p *process) begin(c *actors.Context, f *facts, nodes []string) {
 	})
 }
 
-// announce logs and publishes the decision if it is new, and records a refusal as an incident.
+// announce logs and publishes the latest decision about a failover, if that decision is new. If it
+// is a refusal, announce also records it as an incident.
 func (p *process) announce(c *actors.Context) {
 	d := p.machine.decision
 	if d == p.decision.Swap(d) || d == nil {
@@ -338,12 +347,12 @@ func (p *process) handleRunEvent(c *actors.Context, run orchestrator.RunEvent) {
 		p.record(c, func(h *catalog.Healing) {
 			h.AddFailoverStep(started.At, "rebalance "+started.ID+" has begun to rebuild the replicas")
 		})
-	case run.Kind.Automatic(), run.Kind == rebalancer.KeepCopy: // neither replaces the pending work
+	case run.Kind.Automatic(), run.Kind == rebalancer.KeepCopy: // only an operator's other rebalances replace the pending work
 	case isStart:
 		p.operatorRun = started.ID
 		p.replaced = pending
 		p.record(c, func(h *catalog.Healing) {
-			for _, n := range active { // the operator's rebalance replaces any add-back rebalance
+			for _, n := range active { // the operator's rebalance replaces the return of any node that has been added back
 				h.EndReturn(n.Name)
 			}
 		})

@@ -15,10 +15,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The functions in this file update the stored pending work, and its incidents.
+// The functions in this file update the stored state of healing: the pending rebuild, returns and
+// failbacks, and the incidents that describe them.
 
-// recordEnd records the end of a step that wasn't preempted. r is nil if it has started no
-// rebalance, and last is its backoff.
+// recordEnd records the end of an automatic step that wasn't preempted. The argument r is the
+// report of the step's rebalance, or nil if the step has started none. The argument last is the
+// state of the step's backoff.
 func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now time.Time) {
 	hasFailed := r == nil || r.Outcome == cluster.Failed
 	switch {
@@ -29,12 +31,14 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 		returnEnded(h, s, r)
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
-	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped: // Reconcile has started it
+	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
+		// An operator has stopped a rebuild that was started for a goal.
 		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
+		// The remaining cases only apply to a step of the rebuild that is still pending.
 	case s.order.Buckets == nil:
 		h.EndRebuild(now, s.basis.rebuildResult())
-	case r == nil:
+	case r == nil: // the step has failed before its rebalance started, and is retried soon
 	case r.Outcome == cluster.Complete: // the next decision finds out whether there is more to build
 		h.AddFailoverStep(now, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 		if s.skipsFailed && last.cause != nil {
@@ -59,7 +63,7 @@ func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 			return !slices.Contains(s.order.Returning[bucket], name)
 		})
 		switch {
-		case !p.Since.Equal(s.basis.Return(name).Since): // a failover or command has been recorded since
+		case !p.Since.Equal(s.basis.Return(name).Since): // a later failover or command has replaced this return
 		case r.Outcome == cluster.Complete && left != nil:
 			p.Without = lists.Exclude(lists.Union(p.Without, s.order.Buckets), left...)
 			h.SetReturn(p)
@@ -99,7 +103,8 @@ func exceptInDoubt(r *cluster.Report) string {
 	return fmt.Sprintf(", except for %s whose %v", count(skipped, "vbucket"), cluster.ErrCopiesInDoubt)
 }
 
-// recordAddBack records a node's return in the incident of its failover. began is when the manager
+// recordAddBack adds steps to the incident of a node's failover: that the node came back, which of
+// its changes were saved, and that it was added back. The argument began is when the manager
 // decided on the return.
 func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, began, now time.Time) {
 	h := &doc.Healing
@@ -122,7 +127,7 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	for _, name := range nodes {
-		if next := f.nextReturn(name, p); p.isHandover || slices.Contains(f.FailedOver, name) { // no new failure
+		if next := f.nextReturn(name, p); p.isHandover || slices.Contains(f.FailedOver, name) { // not a new failure of the node
 			h.SetReturn(next)
 		} else {
 			h.ExpectReturn(next)
@@ -160,14 +165,16 @@ func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	return next
 }
 
-// endFailbacks removes the failbacks in over, but keeps any that have been recorded since.
+// endFailbacks removes the failbacks that are listed in the argument over. It compares them in
+// full, so a failback that has been recorded since for the same node is kept.
 func endFailbacks(h *catalog.Healing, over []catalog.Failback) {
 	h.EndFailbacks(func(p catalog.Failback) bool {
 		return slices.ContainsFunc(over, func(other catalog.Failback) bool { return reflect.DeepEqual(p, other) })
 	})
 }
 
-// endFailbacksIn drops the failbacks of buckets for which a rebalance has chosen the actives.
+// endFailbacksIn removes all failbacks of the given buckets. A rebalance has just chosen the
+// actives of these buckets, and a failback must not undo that choice.
 func endFailbacksIn(h *catalog.Healing, buckets []cluster.BucketReport) {
 	for _, b := range buckets {
 		h.EndFailbacks(func(p catalog.Failback) bool { return p.Bucket == b.Name })
@@ -183,12 +190,14 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 	}
 }
 
-// rebalanceEnded updates h after an operator's rebalance. replaced is the rebuild that it has
-// cancelled, if any. isWhole means that it was to balance all buckets, and all active members are
-// up.
+// rebalanceEnded updates h after an operator's rebalance. The argument replaced is the pending
+// rebuild that the rebalance has cancelled, if any. The argument isWhole means that the rebalance
+// was meant to balance all buckets, and that all active members are up.
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
-	if r.Outcome != cluster.Failed { // its own repairs may have demoted actives
+	if r.Outcome != cluster.Failed {
+		// The failbacks were removed when the rebalance began, but its own repairs may have demoted
+		// actives, and so recorded new ones.
 		endFailbacksIn(h, r.Buckets)
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced

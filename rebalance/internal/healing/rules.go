@@ -16,55 +16,79 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// facts are a snapshot of the cluster's state.
+// facts are a snapshot of the cluster's state, and the input of every decision. Some fields are
+// expensive to find out, and are only set when a rule can need them.
 type facts struct {
 	At       time.Time
 	Settings cluster.AutoFailoverSettings
-	// Goal is nil unless Reconcile has been called for this snapshot.
-	Goal    *goal
+	// Goal is nil unless this snapshot was taken for a call of [Service.Reconcile].
+	Goal *goal
+	// Members lists all members, whether they are active or failed over.
+	//
+	// Invariant: each member is in exactly one of the fields Nodes, Away and Out.
 	Members []cluster.Node
-	// Nodes are the active members, and the failed-over members that a bucket is waiting for.
+	// Nodes are the members that buckets may depend on: the active members, and the failed-over
+	// members that a bucket is waiting for. A bucket waits for a node if the node's failover has
+	// skipped that bucket.
 	Nodes []node
-	// Away are the other members whose return is pending, and Out the rest.
-	Away, Out []node
-	// Marked are the members whose agents have announced a clean stop, or ask for permission.
+	// Away are the failed-over members that have a pending return, and that no bucket is waiting
+	// for.
+	Away []node
+	// Out are the failed-over members without a pending return.
+	Out []node
+	// Marked are the members that have a mark: their agents report a request to stop. Each of them
+	// is also in Nodes, Away or Out. If a call for permission doesn't have the turn, its mark only
+	// appears here, and the node's other entry has no mark.
 	Marked []node
-	// Survey is only set while a stop needs a verdict. HasNewMembers means that the members or the
-	// voters have changed since the last snapshot, during a call for permission.
-	Survey        survey
+	// Survey has the slower facts for a verdict. It is only set while a stop needs a verdict, and
+	// it may be older than the rest of the snapshot.
+	Survey survey
+	// HasNewMembers means that the number of members, or of etcd's voters, has changed since the
+	// last snapshot. It is only set while there is a call for permission.
 	HasNewMembers bool
 	// FailedOver names all failed-over members.
 	FailedOver []string
-	// Unfinished are nodes whose automatic failover has begun in a bucket, but left some of its
-	// vbuckets as they were.
+	// Unfinished names the nodes whose automatic failover has begun in a bucket, but has left the
+	// node in some of that bucket's chains. The failover of these nodes is tried again.
 	Unfinished []string
-	// Buckets is nil while the cluster is healthy, nothing is pending, and there is no goal.
+	// Buckets has the stored buckets. They are always read if there is a goal or a mark. Otherwise
+	// the field is nil if automatic failover is off, or if all nodes are healthy and no work is
+	// pending.
 	Buckets []store.BucketDoc
 	// Ephemeral names the ephemeral buckets, and MinDurable those with a minimum durability. They
 	// are only set while an engine has exited, or a node is marked.
 	Ephemeral, MinDurable []string
-	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses records
-	// when each bucket may have lost durable writes. Both are only set if KnowsDamage is: while a
-	// return or failback is pending, a node is marked, or a failover begins.
+	// KnowsDamage means that the fields Conflicts, Losses, Diverged, InSync and Refilling have been
+	// read. Otherwise they are empty, which proves nothing. They are read when a failover begins.
+	// If automatic add-back is on, they are also read while a return or a failback is pending, or a
+	// node is marked.
 	KnowsDamage bool
-	Conflicts   []string
-	Losses      map[string][]cluster.PossibleLoss
-	// InSync are the buckets whose replicas are all proved to be in sync. That is expensive to find
-	// out, so it stays empty unless a failback or a handover could begin. Diverged has each
-	// bucket's diverged copies, and is set with Conflicts.
-	InSync   []string
+	// Conflicts names the buckets with vbuckets for which an operator has to choose a copy.
+	Conflicts []string
+	// Losses has, by bucket, the occasions on which durable writes may have been lost.
+	Losses map[string][]cluster.PossibleLoss
+	// Diverged has each bucket's diverged copies.
 	Diverged map[string]cluster.Divergence
-	// Refilling has, by bucket, the nodes with replicas that have lost data. It is set with InSync.
+	// InSync names the buckets whose replicas are all proved to be in sync. That is expensive to
+	// find out, so the list stays empty unless a failback or a handover could begin.
+	InSync []string
+	// Refilling has, by bucket, the nodes with a replica that is new or has lost data, and is still
+	// catching up. Like InSync, it stays empty unless a failback or a handover could begin.
 	Refilling map[string][]string
 	// Findings has the copies that differ or are unreadable. It is read together with Buckets.
 	Findings map[string]findings.Bucket
+	// Healing is the stored state: the pending rebuild, returns and failbacks, the stored stops,
+	// and the incidents.
 	catalog.Healing
 	history
+	// Dates translates the times in Healing to this manager's clock.
 	Dates dates
+	// Saved lists the diverged changes that have been saved.
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
-	// Restarting means that a rolling restart is unfinished, and Replacing that a replacement is.
+	// Restarting means that a rolling restart is unfinished. Replacing means that a replacement of
+	// machines is unfinished.
 	Restarting, Replacing bool
 	// Held is why a bucket is held, or nil.
 	Held error
@@ -73,7 +97,9 @@ type facts struct {
 	Run   rebalancer.Kind
 	// Retry is the kind of the failed rebalance that is waiting to be retried, if any.
 	Retry rebalancer.Kind
-	// Unsettled means that a failover is being checked, or that Healing is being stored.
+	// Unsettled means that the snapshot may be about to become outdated: a failover is being
+	// checked, or changes to Healing are still being stored. No automatic step starts from such a
+	// snapshot.
 	Unsettled bool
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.
@@ -89,22 +115,23 @@ type node struct {
 	Heard time.Time
 	// HasAgent means that the node has an agent, and Connected that the agent answers.
 	HasAgent, Connected bool
-	// Witnesses are the other nodes whose agents confirm that this node's engine is unresponsive.
-	// It is only set if this node's own agent doesn't answer.
+	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. Either
+	// they replicate from this node and would notice if it were alive, or their agents have failed
+	// to reach it. The field is only set if this node's own agent doesn't answer.
 	Witnesses []string
 	// BadDisk means that the node's disk has been failing for long enough to count as bad.
 	BadDisk bool
 	// Loading means that the node is failed over, and has been loading a bucket for some time.
 	Loading bool
-	// InRestartWindow means that a clean stop was stored less than [restartTime] ago. The engine
-	// may still be up.
+	// InRestartWindow means that the node has a stored stop that was written less than
+	// [restartTime] ago. The engine may not have stopped yet, may be off, or may already be back.
 	InRestartWindow bool
-	// HasOldAgent means that the agent can't announce a stop.
+	// HasOldAgent means that the node's agent is older than 0.9, and so can't announce a stop.
 	HasOldAgent bool
 }
 
 // isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials
-// don't count: they affect many nodes at once.
+// don't count, because they usually affect many nodes at once.
 func (n node) isSuspect() bool {
 	return n.hasBadDisk() || n.Gone() || n.Starting() || (n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM)
 }
@@ -121,10 +148,12 @@ func (n node) isInCrashLoop() bool { return !n.CrashingSince.IsZero() }
 
 func (n node) up() bool { return n.State == cluster.NodeUp && !n.hasBadDisk() }
 
-// hasBadDisk reports whether the node's disk counts as bad. An engine that has started on a full
-// disk serves no clients, so its disk counts at once, without waiting for disk_period.
+// hasBadDisk reports whether the node's disk counts as bad. Usually a disk must have been failing
+// for part of the setting DiskPeriod. But an engine that has started on a full disk serves no
+// clients, so its disk counts as bad at once.
 func (n node) hasBadDisk() bool { return n.BadDisk || (n.State == cluster.NodeUp && n.Refuses != "") }
 
+// names returns the names of the nodes in f.Nodes for which the given function returns true.
 func (f *facts) names(which func(node) bool) (names []string) {
 	for _, n := range f.Nodes {
 		if which(n) {
@@ -134,7 +163,8 @@ func (f *facts) names(which func(node) bool) (names []string) {
 	return lists.Union(names)
 }
 
-// member returns an active or a failed-over member.
+// member returns the named node from f.Nodes or f.Away. It returns the zero value for any other
+// name, including the nodes in f.Out.
 func (f *facts) member(name string) node {
 	all := slices.Concat(f.Nodes, f.Away)
 	if i := slices.IndexFunc(all, func(n node) bool { return n.Name == name }); i >= 0 {
@@ -143,7 +173,7 @@ func (f *facts) member(name string) node {
 	return node{}
 }
 
-// marked returns a member of f.Marked.
+// marked returns the named node from f.Marked. The node must be in that list.
 func (f *facts) marked(name string) node {
 	return f.Marked[slices.IndexFunc(f.Marked, func(n node) bool { return n.Name == name })]
 }
@@ -155,12 +185,13 @@ func (f *facts) addedBackNodes() []string {
 }
 
 // suspects returns the suspect nodes that count against the majority. Failed-over nodes are
-// excluded; otherwise one bucket that waits for such a node could prevent the next failover in all
-// other buckets.
+// excluded, even if a bucket is still waiting for them. Otherwise that one bucket could prevent the
+// next failover in all other buckets.
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
-// rebootedNodes returns the nodes that have handed over, and are healthy again. They can't return
-// while another node is down, so they must not prevent its failover.
+// rebootedNodes returns the nodes that have handed over and are healthy again, but haven't returned
+// yet. They can't return while another node is down. So they count as up, and not towards
+// max_nodes: otherwise they could prevent the failover that their own return is waiting for.
 func (f *facts) rebootedNodes() (names []string) {
 	for _, p := range f.Returns {
 		if p.Planned && f.member(p.Node).isHealthy() {
@@ -172,7 +203,8 @@ func (f *facts) rebootedNodes() (names []string) {
 
 func (f *facts) countUp() int { return len(lists.Union(f.names(node.up), f.rebootedNodes())) }
 
-// hasMajority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
+// hasMajority reports whether a majority of the nodes is up. If most nodes seem to be down, they
+// may be working, and it may be the manager that is cut off from them.
 func (f *facts) hasMajority() bool {
 	up, down := f.countUp(), len(f.suspects())
 	return up > down || (up == down && f.HalfIsEnough)
@@ -206,8 +238,9 @@ func (f *facts) refusal(nodes []string) error {
 	return f.plan(nodes, nil).refusal()
 }
 
-// clusterRefusal is the part of [facts.refusal] that concerns all buckets. Only nodes count
-// towards max_nodes, so a handover passes none.
+// clusterRefusal is the part of [facts.refusal] that concerns the whole cluster rather than single
+// buckets. The argument nodes is only used to check the limit max_nodes. That limit doesn't apply
+// to handovers, so they pass nil.
 func (f *facts) clusterRefusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	switch {
@@ -229,7 +262,7 @@ func (f *facts) clusterRefusal(nodes []string) error {
 	return nil
 }
 
-// whyBusy returns why a failover has to wait for the orchestrator.
+// whyBusy returns why a failover has to wait for the orchestrator's running operation, or nil.
 func (f *facts) whyBusy() error {
 	switch {
 	case f.State == cluster.FailingOver:

@@ -41,12 +41,13 @@ type Parts struct {
 	Commanded   *catalog.Cached[catalog.CommandedAutoFailover]
 	// Shared means that several managers share the store, which elects the leader.
 	Shared bool
-	// Voters is as in [store.Replicated]. Other stores have none.
+	// Voters returns the voting members of the store, as [store.Replicated] does. It returns none
+	// if the store isn't replicated.
 	Voters func(context.Context) ([]store.Voter, error)
 	// Managers lists the managers that are missing or unfit.
 	Managers func(context.Context) ([]ManagerProblem, error)
-	// ClusterStatus returns the status. Only with a forecast does it count the moves of a
-	// rebalance.
+	// ClusterStatus returns the cluster's status. The status only counts the moves that a rebalance
+	// would make if the argument withForecast is set.
 	ClusterStatus func(ctx context.Context, withForecast bool) (cluster.Status, error)
 
 	Health  *health.Monitor
@@ -65,9 +66,10 @@ type Parts struct {
 // goroutine.
 type Service struct {
 	Parts
-	// changing is held while the settings change.
+	// changing is locked while the settings are being changed.
 	changing sync.Mutex
-	// The process publishes its latest decisions here: about a failover, and about the next step.
+	// The process publishes its results in these two fields. The field decision has its latest
+	// decision about a failover, and the field latest has its latest decision about the next step.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	latest   atomic.Pointer[decision]
 }
@@ -110,8 +112,9 @@ func (s *Service) current() cluster.AutoFailoverSettings {
 	return settings.MergeAutoFailover(autoFailoverSettings, autoFailoverSettings)
 }
 
-// prepare updates the store for new settings. Mode "on" locks out releases without automatic
-// failover; other modes cancel a pending rebuild.
+// prepare updates the store for new settings. If the mode is "on", it marks the store so that
+// releases without automatic failover refuse to use it. In the other modes, it cancels a pending
+// rebuild.
 func (s *Service) prepare(ctx context.Context, next cluster.AutoFailoverSettings) error {
 	if next.Mode == cluster.AutoFailoverOn {
 		return s.Buckets.RequireAutoFailover(ctx)
@@ -202,8 +205,9 @@ func (s *Service) Returns() (all []cluster.Return) {
 	return all
 }
 
-// Failbacks returns [cluster.Status].Failbacks. Every handover stores failbacks, but they only
-// matter if it ends without a failover.
+// Failbacks returns the nodes for [cluster.Status].Failbacks. Every handover stores failbacks, but
+// they are only needed if the handover ends without a failover. So no failbacks are reported during
+// a stop, and none for a node that is failed over or returning.
 func (s *Service) Failbacks() []string {
 	last := s.latestDecision()
 	if last.awaitsStop {
@@ -217,8 +221,8 @@ func (s *Service) Stopping() []string {
 	return s.latestDecision().names(node.hasAnnouncedStop)
 }
 
-// Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they
-// may come back.
+// Warning returns the text for [cluster.AutoFailover].Warning, which says why the settings may not
+// work in this cluster. Failed-over nodes count as members here, because they may come back.
 func (s *Service) Warning() string {
 	members := s.Members.All()
 	shape := settings.Shape{

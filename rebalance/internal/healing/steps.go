@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The functions in this file carry out steps, outside the process's mailbox.
+// The functions in this file carry out steps. They run in goroutines of their own, so that the
+// process can keep handling messages.
 
 // take carries out a step, and returns the rebalance that it has started, if any.
 func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, err error) {
@@ -39,7 +40,9 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 	}
 	if err == nil && order.Kind.Automatic() {
 		run = s.Orchestrator.NewRun()
-		err = s.Orchestrator.Start(context.WithoutCancel(ctx), run, order) // the process must learn whether it has started
+		// The call isn't cancelled, because the process must learn whether the rebalance has
+		// started.
+		err = s.Orchestrator.Start(context.WithoutCancel(ctx), run, order)
 	}
 	if (err != nil && ctx.Err() != nil && next.kind.isAutomatic()) || errors.Is(err, cluster.ErrRebalanceRunning) ||
 		errors.Is(err, cluster.ErrFailoverRunning) || errors.Is(err, cluster.ErrMembersChanging) {
@@ -48,7 +51,8 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 	return run, err
 }
 
-// recheck takes a new snapshot, and checks a step against it.
+// recheck takes a new snapshot, and checks a step against it. It returns [errPreempted] if the step
+// is no longer allowed.
 func (s *Service) recheck(ctx context.Context, next *step) (*facts, error) {
 	f, err := s.gatherFacts(ctx, time.Now(), next.basis.Goal)
 	if err != nil {
@@ -74,8 +78,10 @@ func (s *Service) prepareRebuild(ctx context.Context, next *step) (order rebalan
 	return order, err
 }
 
-// withRoom returns all buckets if they fit, or else the first that fits by itself. The buckets
-// share the disks, so the others are checked again after that bucket has been rebuilt.
+// withRoom returns the names of the buckets to rebuild now. Those are all buckets if the nodes have
+// room for all of them. Otherwise it is the first bucket for which there is room by itself. The
+// buckets share the disks, so the other buckets are checked again after that bucket has been
+// rebuilt.
 func withRoom(docs []store.BucketDoc, checkRoom func([]store.BucketDoc) error) ([]string, error) {
 	err := checkRoom(docs)
 	for i, doc := range docs {
@@ -94,7 +100,8 @@ type bucketError struct {
 
 func (e *bucketError) Unwrap() error { return e.error }
 
-// prepareReturn adds the step's first node back, unless that has been done.
+// prepareReturn adds the step's first node back if it is still failed over, and returns the order
+// for the rebalance that gives the step's nodes their vbuckets again.
 func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalancer.Order, err error) {
 	if slices.Contains(next.basis.FailedOver, next.nodes[0]) {
 		err = s.saveDiverged(ctx, next)
@@ -116,8 +123,8 @@ func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalanc
 	return order, err
 }
 
-// leftBuckets returns the buckets that the step's first node has left. For a return, it only
-// returns those that the node now rejoins.
+// leftBuckets returns the buckets that the step's first node has left. If the step is a return, the
+// result is limited to the buckets that the node rejoins in this step.
 func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
 		if s.kind == returnStep {
@@ -127,11 +134,13 @@ func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	})
 }
 
-// saveDiverged saves the changes that only the step's first node has. For a return, it then adds
-// the node back, before anything else can change the cluster.
+// saveDiverged saves the changes that only the step's first node has. If the step is a return,
+// saveDiverged also adds the node back, before any other operation can change the cluster.
 func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	name := next.nodes[0]
-	for _, doc := range next.basis.leftBuckets(next) { // other operations may run during the warm-up
+	// The node loads its buckets before the exclusive part, so that other operations can run during
+	// the warm-up.
+	for _, doc := range next.basis.leftBuckets(next) {
 		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
 			return &bucketError{warmUpError{err}, doc.Name}
 		}
@@ -139,8 +148,9 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	if err := s.interrupt(ctx, next); err != nil {
 		return err
 	}
-	// The orchestrator doesn't cancel the operation when ctx ends. Cancel it here and wait for it
-	// to finish, so that attempts never overlap.
+	// The orchestrator doesn't cancel the operation when ctx ends: it would only stop waiting for
+	// it. So we cancel the operation ourselves, and wait for it to finish. That way, two attempts
+	// never overlap.
 	attempt := ctx
 	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -162,10 +172,13 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	})
 }
 
-// interrupt stops a running rebuild or failback in favour of the step's first node, which has
-// loaded its buckets. A rebuild is only stopped if the node still has at least half of its share of
-// the missing data; otherwise the rebuild is faster, because it uses the disks of all surviving
-// nodes. Each node gets one chance.
+// interrupt stops a running rebuild or failback, so that the step's first node can be added back.
+// That node must have loaded its buckets.
+//
+// A rebuild is only stopped if the node still has at least half of its share of the missing data.
+// Otherwise the rebuild is faster, because it uses the disks of all surviving nodes. Each node gets
+// only one chance to stop the rebuild, so that a return that keeps failing can't starve the
+// rebuild.
 func (s *Service) interrupt(ctx context.Context, next *step) error {
 	f, err := s.recheck(ctx, next)
 	switch {
@@ -193,7 +206,7 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 	case next.kind == returnStep:
 		return cmp.Or(err, errPreempted)
 	}
-	return cmp.Or(err, errRebuilding) // the failure uses up the chance
+	return cmp.Or(err, errRebuilding) // a step that has failed doesn't interrupt again: see offerUrgently
 }
 
 // addBack makes the first node of a return an active member.

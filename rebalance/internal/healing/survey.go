@@ -12,22 +12,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// surveyTimeout is longer than the timeouts of the calls to etcd in a survey.
+// surveyTimeout bounds a whole survey. It is longer than the timeouts of the survey's calls to
+// etcd.
 const surveyTimeout = 15 * time.Second
 
-// survey has the facts for a verdict that take too long to gather in the process's mailbox.
+// survey has those facts for a verdict that are slow to gather: the status, and the state of the
+// other managers and of etcd. It is made in the background, so that the process can keep handling
+// messages.
 type survey struct {
-	// At is when the survey began.
+	// At is when the survey began, so all its facts are at least that new. It is zero if there is
+	// no survey yet.
 	At       time.Time
 	Status   cluster.Status
 	Managers []ManagerProblem
-	// Voters is nil if the store has no quorum.
+	// Voters lists the voting members of the store. It is nil if the store isn't replicated.
 	Voters []store.Voter
 	Err    error
 }
 
-// keepSurveying renews the survey while a stop needs a verdict: once a second, and as soon as
-// a step has ended.
+// keepSurveying renews the survey while any stop needs a verdict. It does so once a second. It also
+// does so at once when a new call appears or a step of a handover ends, because the stop then waits
+// for fresh facts.
 func (p *process) keepSurveying(c *actors.Context, f *facts) {
 	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
 		p.survey = survey{}

@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// This file carries out Reconcile's failovers. As in an automatic failover, a bucket that would
-// lose data waits for the nodes, and the other buckets don't.
+// This file carries out the failovers that [Service.Reconcile] needs. As in an automatic failover,
+// each bucket is decided separately. A bucket that would lose data waits for the nodes, and the
+// other buckets are failed over.
 
 // failOverForGoal fails nodes over in every bucket in which that is safe. If any bucket has to
 // wait, it returns the refusal that the operator can override.
@@ -24,7 +25,8 @@ func (s *Service) failOverForGoal(ctx context.Context, next *step) error {
 	case consentFor(failoverStep, refusal) == "":
 		return refusal
 	}
-	// Check first, so that a refused failover stops no rebuild.
+	// Do a dry run first. Starting a failover stops a running rebuild, which would be in vain if no
+	// bucket could then be failed over.
 	p, err := s.safePart(ctx, next.basis, next.nodes, true)
 	if err == nil && len(p.scope) > 0 {
 		_, err = s.Orchestrator.AsFailover(ctx, p.nodes, func(ctx context.Context) (any, error) {
@@ -58,8 +60,8 @@ func (g *goal) partialFailover(nodes []string) catalog.Failover {
 	return catalog.Failover{Kind: catalog.PartialFailover, FailoverRequest: request}
 }
 
-// safePart returns a plan for the buckets that the nodes can leave without a loss. forecast is as
-// in [failover.Failovers.CheckEach].
+// safePart returns a plan for the buckets that the nodes can leave without a loss. If the argument
+// forecast is set, the check is only a dry run: see [failover.Failovers.CheckEach].
 func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, forecast bool) (p plan, err error) {
 	p.scope = failover.Scope{}
 	leaving := map[string][]string{}
@@ -82,8 +84,9 @@ func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, foreca
 	return p, err
 }
 
-// recordWaiting records which buckets wait for the nodes of a plan. A bucket can't wait for a node
-// whose failover has begun there, because the node's copies may be outdated.
+// recordWaiting stores a pending return for the nodes of a plan, because the pending return is the
+// record of which buckets wait for a node. If a node was failed over earlier, no further bucket may
+// begin to wait for it: its copies may be outdated in any bucket in which its failover has begun.
 func recordWaiting(h *catalog.Healing, p plan, f *facts) {
 	for _, name := range p.nodes {
 		switch next := f.nextReturn(name, p); {
