@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// This file makes one attempt to connect.
+// This file makes a single attempt to connect to a port, and interprets the outcome.
 
 // attemptTimeout is how long SDKs wait for a new connection by default.
 const attemptTimeout = 10 * time.Second
@@ -61,16 +61,18 @@ func (o *Options) try(ctx context.Context, port Port) result {
 	return r
 }
 
-// encrypt does a full handshake, and returns what the port's certificates mean for a client. The
-// connection is nil if a client would have given up.
+// encrypt does a full TLS handshake. It returns the encrypted connection, and a result that says
+// whether a client would accept the port's certificates. The connection is nil if the handshake
+// can't be done, or if a client would reject the certificates.
 func (o *Options) encrypt(ctx context.Context, conn net.Conn, port Port) (net.Conn, result) {
 	own, err := o.TLS()
 	if err != nil || own == nil {
 		return nil, result{isInconclusive: true, reason: fmt.Sprintf("its own TLS settings can't be used: %v", err)}
 	}
 	host, _, _ := net.SplitHostPort(port.Addr)
-	// The certificates are verified below, because the handshake's own errors don't tell an expired
-	// issuer from an unknown one. Nothing secret is sent.
+	// judgeChain verifies the certificates after the handshake, because the handshake's own errors
+	// don't distinguish an expired issuer from an unknown one. Skipping the verification here is
+	// safe, because nothing secret is sent.
 	client := tls.Client(conn, &tls.Config{
 		InsecureSkipVerify: true, ServerName: host, Certificates: own.Certificates, GetClientCertificate: own.GetClientCertificate,
 	})
@@ -99,7 +101,8 @@ func askEngine(conn net.Conn) error {
 	return err
 }
 
-// askManagementPort sends a request without a password. Any answer will do, so also a refusal.
+// askManagementPort sends a request without a password. Any HTTP response shows that the port
+// works, even a response that refuses the request.
 func askManagementPort(conn net.Conn, addr string) error {
 	if _, err := fmt.Fprintf(conn, "HEAD /pools HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", addr); err != nil {
 		return err
@@ -130,8 +133,10 @@ func failedExchange(ctx context.Context, err error) result {
 	return result{failure: cluster.ProblemConnection, reason: printable.Line(err.Error())}
 }
 
-// isAboutClientCertificate reports whether a server's alert refuses the client's certificate, or
-// the lack of one. Applications have their own. crypto/tls only shows a received alert as text.
+// isAboutClientCertificate reports whether a server's TLS alert refuses the client's certificate,
+// or complains that there is none. Such an alert says nothing about applications, because they have
+// their own certificates. The alert is compared as text, because crypto/tls doesn't expose the code
+// of an alert that it has received.
 func isAboutClientCertificate(alert error) bool {
 	const badCertificate, unknownCA, certificateRequired = 42, 48, 116
 	for code := range tls.AlertError(certificateRequired + 1) {

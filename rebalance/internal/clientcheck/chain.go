@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// judgeChain decides whether a client would accept the certificates that a port has presented, leaf
-// first. own has the manager's CAs, which stand in for the client's.
+// judgeChain decides whether a client would accept the certificates that a port has presented. They
+// are given with the leaf first. We don't know which CAs the clients trust, so we use the CAs in
+// the argument own, which is the manager's TLS configuration.
 func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now time.Time) result {
 	leaf := presented[0]
 	options := x509.VerifyOptions{Roots: own.RootCAs, Intermediates: x509.NewCertPool(), CurrentTime: now}
@@ -25,7 +26,9 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 		options.Intermediates.AddCert(issuer)
 	}
 	chains, unverified := leaf.Verify(options)
-	if unverified != nil { // if the chain was valid once, we learn which of its certificates has expired
+	if unverified != nil {
+		// Verify again for the time when the newest certificate was issued. If the chain was valid
+		// then, we get the whole chain, and can name the certificate that has expired since.
 		newest := slices.MaxFunc(presented, func(a, b *x509.Certificate) int { return a.NotBefore.Compare(b.NotBefore) })
 		options.CurrentTime = newest.NotBefore
 		if chains, _ = leaf.Verify(options); len(chains) == 0 {
@@ -39,8 +42,9 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 		}
 	}
 
-	// The manager's CAs are those of the engines, if it has any. The management port may have
-	// another.
+	// If the manager is configured with CAs, they are the CAs of the engines' certificates. An
+	// unknown CA therefore proves nothing if the manager has none, or on the management port, whose
+	// certificate may come from another CA.
 	mayLackCA := own.RootCAs == nil || port.IsManagement
 	wrongName := checkName(leaf, port.Addr, own.ServerName)
 	switch {
@@ -61,8 +65,9 @@ func isUnknownCA(err error) bool {
 	return errors.As(err, new(x509.UnknownAuthorityError)) || errors.As(err, new(x509.SystemRootsError))
 }
 
-// checkName requires the host of addr. If the manager is told to expect another name, clients
-// presumably are too.
+// checkName returns an error unless the certificate is valid for the host in addr, or for
+// otherName. The argument otherName is the name that the manager is configured to expect, if any.
+// Clients are presumably configured to expect that name too.
 func checkName(leaf *x509.Certificate, addr, otherName string) error {
 	if otherName != "" && leaf.VerifyHostname(otherName) == nil {
 		return nil

@@ -5,8 +5,9 @@
 // port of each engine, and to the management port, as an SDK would. It doesn't log in, and writes
 // no document.
 //
-// The results only go into the status. Package healing never sees them, so they neither cause nor
-// prevent a failover, a return or a rebalance.
+// The results go into the status, where a problem makes the cluster count as unhealthy, and can
+// hold back permission for a reboot. They never cause or prevent a failover, a return or a
+// rebalance.
 package clientcheck
 
 import (
@@ -21,9 +22,10 @@ import (
 const (
 	// interval is the usual time between two attempts on one port.
 	interval = 30 * time.Second
-	// shortInterval applies to a port that has a problem, so that its cure shows soon. It also
-	// applies to a port that has never worked, so that a new leader soon knows what the last one
-	// knew.
+	// shortInterval is the time between attempts on a port that has a problem, so that the status
+	// soon shows when the problem is cured. It also applies to a failing port that hasn't worked
+	// since this manager began to lead, so that a new leader soon reports a problem that its
+	// predecessor knew.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts must fail in a row before the port has a problem.
 	maxFailures = 3
@@ -42,11 +44,13 @@ type Port struct {
 
 // result is the outcome of one attempt to connect. The zero value is a success without TLS.
 type result struct {
-	// failure is empty unless a client would have failed too. reason says what happened.
+	// failure is the kind of problem if the attempt has failed in a way that a client would fail
+	// too. Otherwise it is empty. The field reason says what happened.
 	failure cluster.ProblemKind
 	reason  string
 	// isInconclusive means that the attempt has failed for a reason that may only concern the
-	// manager, such as a missing route or CA. reason then has that.
+	// manager, such as a missing route or CA. The field failure is then empty, and the field reason
+	// is set.
 	isInconclusive bool
 	// first is the certificate of the port's chain that expires first.
 	first certificate
@@ -60,22 +64,27 @@ type certificate struct {
 // history is what is known about one port.
 type history struct {
 	last result
-	// failures counts the attempts in a row that have failed, or those that were inconclusive.
+	// failures counts the latest attempts in a row that have all failed, or have all been
+	// inconclusive. A success resets it, and so does a change from one of these outcomes to the
+	// other.
 	failures int
 	// hasWorked means that some attempt has succeeded since this manager began to lead.
 	hasWorked bool
 	// isUp means that the port's node is up. Otherwise the port isn't tried and nothing is reported
 	// about it, because the node's state already says more.
-	isUp      bool
+	isUp bool
+	// isRunning means that an attempt is under way. There is at most one for each port.
 	isRunning bool
-	next      time.Time
+	// next is when the next attempt is due.
+	next time.Time
 }
 
 // machine decides when each port is tried, and what the results mean.
 type machine map[Port]*history
 
-// due follows the current ports, and returns those to try now. isUp has all ports, and says whether
-// their nodes are up.
+// due returns the ports to try now, and marks their attempts as running. The argument isUp has an
+// entry for every current port, which says whether the port's node is up. The machine forgets any
+// port that is missing from isUp.
 func (m machine) due(isUp map[Port]bool, now time.Time) (ports []Port) {
 	maps.DeleteFunc(m, func(port Port, _ *history) bool { _, exists := isUp[port]; return !exists })
 	for port := range isUp {
@@ -83,7 +92,7 @@ func (m machine) due(isUp map[Port]bool, now time.Time) (ports []Port) {
 			m[port] = &history{}
 		}
 		h := m[port]
-		hasReturned := isUp[port] && !h.isUp // a restart may have been the cure
+		hasReturned := isUp[port] && !h.isUp // try at once, because the restart may have cured a problem
 		h.isUp = isUp[port]
 		if h.isUp && !h.isRunning && (hasReturned || !now.Before(h.next)) {
 			h.isRunning = true

@@ -21,7 +21,8 @@ type Options struct {
 	// Ports returns the ports to check, and whether their nodes are up. It must not block.
 	Ports func() map[Port]bool
 	Dial  func(ctx context.Context, network, addr string) (net.Conn, error)
-	// TLS returns the manager's own settings for TLS with engines. It is nil if clients use no TLS.
+	// TLS returns the manager's own settings for TLS with engines. The field is nil if clients
+	// don't use TLS.
 	TLS func() (*tls.Config, error)
 	Log *slog.Logger
 }

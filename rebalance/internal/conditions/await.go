@@ -11,22 +11,23 @@ import (
 const (
 	// Interval is the time between two checks.
 	Interval = 200 * time.Millisecond
-	// settledFor is how long the conditions must hold before the cluster counts as settled. It is
-	// long enough to rule out a stale status: a killed standby is still listed for 5 s, and the
-	// copies must have been polled twice.
+	// settledFor is how long the conditions must hold before the cluster counts as settled. A
+	// status can lag behind a failure, and this time is long enough for the failure to show. For
+	// example, a standby that was killed is still listed for 5 s, and the state of the copies is
+	// only known after two polls.
 	settledFor = 6 * time.Second
 )
 
-// Await calls check until it reports no unmet conditions. If settled is set, check must keep
-// reporting none for 6 s. An error from check ends the wait. If ctx ends first, the error is a
-// *[cluster.UnmetError].
+// Await calls the function check repeatedly, until check reports no unmet conditions. If the
+// argument settled is true, check must keep reporting none for 6 s. If check returns an error,
+// Await returns that error. If ctx ends first, the error is a *[cluster.UnmetError].
 func Await(ctx context.Context, settled bool, check func(context.Context) ([]cluster.Unmet, error)) error {
 	ticker := time.NewTicker(Interval)
 	defer ticker.Stop()
 	last := []cluster.Unmet{{Reason: "the manager has not answered"}}
 	for troubled := time.Now(); ; {
 		switch unmet, err := check(ctx); {
-		case ctx.Err() != nil: // the last complete answer is more useful than a timeout
+		case ctx.Err() != nil: // ignore this check: the previous one's reasons say more than a timeout
 		case err != nil:
 			return err
 		case len(unmet) > 0:

@@ -1,5 +1,6 @@
-// Package conditions decides from a cluster's status whether it is healthy, balanced or settled,
-// and waits for that. The library and the command share it.
+// Package conditions decides from a cluster's status whether the cluster is healthy, balanced or
+// settled, and can wait until it is. It also decides whether the status allows a machine to stop.
+// Both the library and the command use it.
 package conditions
 
 import (
@@ -10,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Unmet returns the reasons why conditions don't hold, each only once.
+// Unmet returns the reasons why the given conditions don't hold, or nil if they all hold. Settled
+// includes Healthy and Balanced, but no condition is checked twice.
 func Unmet(s cluster.Status, conditions ...cluster.Condition) (unmet []cluster.Unmet) {
 	settled := slices.Contains(conditions, cluster.Settled)
 	if settled {
@@ -43,8 +45,9 @@ func ofBucket(c cluster.Condition, bucket string, vbuckets int, format string, a
 	return cluster.Unmet{Condition: c, Bucket: bucket, VBuckets: vbuckets, Reason: bucket + fmt.Sprintf(format, args...)}
 }
 
-// unsettled lists the reasons that only concern Settled. Health and balance ignore nodes that are
-// out of the map.
+// unsettled lists the reasons why a cluster that is healthy and balanced may still not be settled:
+// failed-over nodes, stopping nodes and a maintenance window. A failed-over node has to be listed
+// here, because health and balance ignore it once it is out of the maps.
 func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, m := range s.Members {
 		if m.Membership != cluster.Active {
@@ -68,7 +71,8 @@ func Busy(s cluster.Status) []cluster.Unmet {
 	return nil
 }
 
-// NotUp says which nodes and buckets a rebalance could not work with.
+// NotUp lists what would keep a rebalance from working: active members that are not up or whose
+// agents aren't connected, and buckets that are held.
 func NotUp(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, member := range s.Members {
 		up := slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool {
@@ -147,8 +151,8 @@ func unhealthyNode(s cluster.Status, name string) []cluster.Unmet {
 	return []cluster.Unmet{ofNode(name, "%s: its agent is not connected: %s", name, n.Agent.Reason)}
 }
 
-// unhealthyCopies describes any problem with a bucket, apart from missing actives. nodes is the
-// number of active members.
+// unhealthyCopies lists the problems of a bucket, except those that [Unserving] lists. The argument
+// nodes is the number of active members.
 func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) {
 	add := func(vbuckets int, format string, args ...any) {
 		unmet = append(unmet, ofBucket(cluster.Healthy, b.Name, vbuckets, format, args...))
@@ -187,8 +191,9 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 	return unmet
 }
 
-// ProblemsOf returns the problems of a bucket. A manager before 1.3 only reports their texts, so
-// they then have no nodes, and only a hold has a kind.
+// ProblemsOf returns the problems of a bucket, with their kinds and nodes. If the status comes from
+// a manager before 1.3, it only has the problems' texts. The results then name no nodes, and have
+// no kind, except for the problem that says that the bucket is held.
 func ProblemsOf(b cluster.BucketStatus) []cluster.HealthProblem {
 	if len(b.ProblemDetails) > 0 {
 		return b.ProblemDetails

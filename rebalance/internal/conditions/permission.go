@@ -7,30 +7,35 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// This file says what in a status keeps a machine from getting permission to stop. That is
-// everything that keeps the cluster from being settled, and every warning about another machine,
-// unless it is excused here. So a new kind of problem blocks until someone decides otherwise.
+// This file decides which problems in a status keep a machine from getting permission to stop. By
+// default, they all do: every reason why the cluster isn't settled, and every warning about another
+// machine. The exceptions are listed here. So a new kind of problem blocks reboots until someone
+// decides that it is harmless.
 
 // Caller is a node that asks for permission to stop.
 type Caller struct {
 	Node string
-	// IsOut means that it has yet to get back actives or replicas that it has given up.
+	// IsOut means that the node has lost actives or replicas, in a handover or a failure, and
+	// hasn't got them back yet. The resulting imbalance doesn't count against the node.
 	IsOut bool
-	// HasBegun means that its handover has.
+	// HasBegun is set once the caller's handover has started. From then on, the moves that the
+	// handover causes don't count against the caller.
 	HasBegun bool
 }
 
-// lasting are the warnings that a working machine can have for weeks. Often all machines have them,
-// and the cure is a round of reboots. A disk that lags belongs here because the handover waits for
-// it.
+// lasting lists the kinds of warning that don't block permission, because a working machine can
+// have them for weeks. Often all machines have such a warning, and the cure is a round of reboots.
+// The warning about a disk that lags behind is included for another reason: a handover waits for
+// the other nodes' disks anyway.
 var lasting = []cluster.WarningKind{
 	cluster.WarningDisk, cluster.WarningMemory, cluster.WarningQuota, cluster.WarningConnections,
 	cluster.WarningClock, cluster.WarningEngine, cluster.WarningCompaction, cluster.WarningOpenFiles,
 	cluster.WarningCertificate, cluster.WarningUnchecked, cluster.WarningUnpersisted,
 }
 
-// Obstacles returns the reasons in s why c gets no permission. It leaves out two that package
-// healing can attribute to a node, and a status can't: other stops, and empty slots in the chains.
+// Obstacles returns the reasons in the status s why the caller c gets no permission to stop. It
+// leaves two kinds of reason to package healing: other nodes' stops, and empty slots in the chains.
+// That package knows whether the caller itself has caused them, which the status doesn't show.
 func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s.ClientProblems)
 	if c.HasBegun {
@@ -52,8 +57,9 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// The counts don't say which node is behind, or whether a move is to blame. Excusing them is
-	// safe, because a handover ends with a wait for all other copies.
+	// The counts in b.Map don't say which node is behind, or whether the handover's own moves are
+	// to blame. It is safe to ignore them, because the handover waits for all other copies before
+	// it ends.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}
@@ -69,8 +75,9 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 	return b
 }
 
-// excuseClientProblems returns the problems of kinds that the caller doesn't have. All certificates
-// may expire together, and no machine could then reboot to get a new one.
+// excuseClientProblems returns the problems that still count against the caller. If the caller's
+// own node has a kind of problem, that kind is excused on all nodes. Otherwise, if all certificates
+// expired together, no machine could reboot to get a new one.
 func (c Caller) excuseClientProblems(problems []cluster.HealthProblem) []cluster.HealthProblem {
 	isOwn := map[cluster.ProblemKind]bool{}
 	for _, p := range problems {

@@ -11,25 +11,29 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// A call for permission ends with its caller, because no stop can follow. A caller that is killed
-// can't withdraw its request, so each holds a shared lock on the engine's folder, and the agent
-// ends a request once nobody has that lock. Unlike a heartbeat, this needs neither the disk nor a
-// clock, and never takes a slow caller for a dead one. A mailbox in memory ends with its callers
-// anyway.
+// A request for permission should end when its caller dies, because nobody is then left to stop the
+// engine. But a caller that is killed can't withdraw its request. So each caller holds a shared
+// lock on the engine's folder, and the agent ends a request once nobody holds that lock. Unlike a
+// heartbeat, the lock needs neither the disk nor a clock, and a slow caller is never mistaken for a
+// dead one. A mailbox in memory needs no lock, because it is in the same process as its callers.
 
 // request is the content of [RequestFile].
 type request struct {
 	Stop
-	// IsLocked means that the caller holds the lock. Since 1.2.
+	// IsLocked means that the caller holds the lock on the folder. Callers before 1.2 take no lock,
+	// and don't set this field.
 	IsLocked bool `json:"locked,omitempty"`
 }
 
 var errLocked = errors.New("the folder is locked")
 
-// lockAttempts outlast the moment for which the agent takes the lock to test it.
+// lockAttempts is how often a caller tries to take the lock. An attempt can fail because the agent
+// briefly takes the lock itself, to test whether any caller holds it.
 const lockAttempts = 10
 
-// lock returns nil if the lock can't be had. The request then lasts until its deadline.
+// lock takes the shared lock on the folder, and returns the function that releases it. It returns
+// nil if the lock can't be taken. The request then lasts until its deadline, even if its caller
+// dies.
 func (f Folder) lock(ctx context.Context) (unlock func()) {
 	dir, err := os.Open(string(f))
 	if err != nil {
@@ -62,14 +66,16 @@ func (*memory) lock(context.Context) func() { return nil }
 
 func (*memory) hasNoCaller() bool { return false }
 
-// abandoned remembers since when the latest request has been without its caller.
+// abandoned remembers the latest request whose caller has died, and when the agent first noticed
+// that.
 type abandoned struct {
 	mu    sync.Mutex
 	id    string
 	since time.Time
 }
 
-// deadline returns when a request ends, or has ended.
+// deadline returns the effective deadline of a request. That is the request's own deadline, or the
+// time when its caller was found dead if that is earlier.
 func (a *abandoned) deadline(box Mailbox, asked request) time.Time {
 	now := time.Now()
 	isGone := asked.IsLocked && now.Before(asked.Deadline) && box.hasNoCaller()

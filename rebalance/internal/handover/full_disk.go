@@ -1,13 +1,15 @@
 package handover
 
-// A call for permission must not start a handover whose answer can't reach it: the node would be
-// failed over, and no reboot would follow. That can happen if the caller is root, because file
-// systems such as ext4 keep blocks for root that the agent may not use. There are two precautions:
+// A call for permission must not start a handover if the answer can't reach the caller: the node
+// would be failed over, and no reboot would follow. On a full disk, that can happen if the caller
+// is root. File systems such as ext4 reserve blocks for root, so the caller can write its request,
+// but the agent can't write the answer. There are two precautions:
 //
-//   - The caller asks for no permission while the disk is full for other users. The engine could
-//     not stop cleanly anyway.
-//   - If the disk fills up later, or the limit is a quota, the agent overwrites its previous answer
-//     in place, which needs no new block. It writes an empty answer in advance for that purpose.
+//   - The caller doesn't ask for permission while the disk is full for users other than root. The
+//     engine could not stop cleanly anyway.
+//   - If the disk fills up later, or the agent has reached a quota, the agent overwrites its
+//     previous answer in place, which needs no new block. It writes an empty answer in advance for
+//     that purpose.
 
 import (
 	"bytes"
@@ -39,9 +41,9 @@ func (f Folder) isFull() bool {
 
 func (*memory) isFull() bool { return false }
 
-// overwrite replaces the content of an existing file in place. It blanks the file first, because a
-// reader could otherwise see the new ID with the rest of an earlier, final answer. JSON allows the
-// blanks that remain at the end.
+// overwrite replaces the content of an existing file in place. It first fills the file with spaces.
+// Otherwise a reader could see the start of the new answer, with the new ID, followed by the rest
+// of an earlier, final answer. JSON allows the spaces that remain after the new content.
 func (f Folder) overwrite(name string, content []byte) error {
 	file, err := os.OpenFile(filepath.Join(string(f), name), os.O_WRONLY, 0)
 	if err != nil {
@@ -56,7 +58,8 @@ func (f Folder) overwrite(name string, content []byte) error {
 
 func (m *memory) overwrite(name string, content []byte) error { return m.write(name, content) }
 
-// reserveAnswer writes an empty answer if there is none yet.
+// reserveAnswer writes an empty answer if there is no answer file yet, so that there is a file to
+// overwrite if the disk fills up.
 func (r *Relay) reserveAnswer() {
 	if len(r.read(AnswerFile)) > 0 || !r.delivering.TryLock() {
 		return

@@ -1,9 +1,11 @@
-// Package handover is the part of a handover that runs on the stopping machine. Package healing has
-// the leader's part.
+// Package handover is the part of a handover that runs on the stopping machine. In a handover, the
+// leader moves a node's actives to other nodes before the node's engine stops. Package healing has
+// the leader's part, and its documentation describes a whole reboot.
 //
 // Whoever is about to stop an engine calls [Call.Ask], which leaves a request in a [Mailbox]. The
-// agent's [Relay] adds the request to its machine reports, which marks the node as stopping, and
-// puts the leader's answers into the mailbox.
+// agent's [Relay] adds the request to the reports that the agent sends to the leader. A request in
+// these reports is called the node's mark. The relay also puts the leader's answers into the
+// mailbox, where Ask reads them.
 package handover
 
 import (
@@ -24,28 +26,37 @@ const (
 	// still runs by then, the stop was called off.
 	Expiry = time.Minute
 
-	maxSilence   = 10 * time.Second
+	// maxSilence is how long a call waits without any answer from a leader, unless a leader has
+	// already given it a reason to wait.
+	maxSilence = 10 * time.Second
+	// pollInterval is how often a call reads the mailbox.
 	pollInterval = 100 * time.Millisecond
 )
 
 // Answer is the leader's answer to the request with the same ID.
 type Answer struct {
 	ID string `json:"id"`
-	// Final means that the engine may stop. Other answers only show that a leader is at work.
+	// Final means that the leader has finished with the request. The engine may then stop, unless
+	// the call asks for permission and Problem is set. Answers that aren't final only show that a
+	// leader is working on the request.
 	Final bool `json:"final,omitempty"`
-	// Problem says why the node has not left all its buckets.
+	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
+	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
-	// Kind repeats the request's, unless the leader or the agent is older than 1.1.
+	// Kind repeats the kind of the request. It is empty if the leader or the agent is older than
+	// 1.1, because such a release treats every stop as certain.
 	Kind Kind `json:"kind,omitempty"`
 }
 
-// delivery is an answer in a mailbox. At tells repeated answers apart.
+// delivery is an answer as it is kept in a mailbox. The field At is when the agent delivered the
+// answer, which lets a caller notice that the same answer has arrived again.
 type delivery struct {
 	Answer
 	At time.Time `json:"at"`
-	// Removed answers every request: the node has been removed from its cluster.
+	// Removed means that the node has been removed from its cluster. It then has nothing to hand
+	// over, so this delivery counts as a successful answer to every request.
 	Removed bool `json:"removed,omitempty"`
 }
 
@@ -56,15 +67,21 @@ type Call struct {
 	Kind      Kind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
-	// OnUnchecked is called once if an older release treats a call for permission as certain.
+	// OnUnchecked is called once if the call asks for permission, but the leader or the agent is
+	// too old to know that kind of stop. The node then hands over as for a certain stop, and nobody
+	// checks whether the cluster can spare the machine.
 	OnUnchecked func()
-	// AgentDone ends the call when it is closed.
+	// AgentDone is a channel that is closed when the agent stops. The call then fails, because no
+	// answer can arrive.
 	AgentDone <-chan struct{}
 }
 
-// Ask asks the leader to move the node's actives away, and waits until the engine may stop. An
-// error says why the handover is incomplete. Calls that overlap share a handover, except that a
-// call for permission yields to any other kind. It also ends if its process dies.
+// Ask asks the leader to move the node's actives away, and waits for the final answer. An error
+// says why the handover is incomplete, or why the engine shouldn't stop now.
+//
+// Calls that overlap share one handover. The exception is a call for permission, which fails if a
+// call of another kind is under way. The request of a call for permission also ends if the calling
+// process dies.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
@@ -88,12 +105,15 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 		return err
 	}
 	err := w.await(ctx)
-	if get[Stop](box, RequestFile).ID != w.own.ID { // it was cleared or replaced
+	if get[Stop](box, RequestFile).ID != w.own.ID { // the request was cleared, or another call has replaced it
 		return err
 	}
+	// End the request by moving its deadline to the present.
 	w.own.Deadline = time.Now()
 	unended := put(box, RequestFile, w.own)
-	if err == nil { // the final answer ends the request too, and the node is out by now
+	if err == nil {
+		// A failure of that write doesn't matter now. The final answer ends the request too, and
+		// the node has already left its buckets.
 		return nil
 	}
 	return errors.Join(err, unended)
@@ -102,8 +122,9 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission. " +
 	"Ask again once the engine is back")
 
-// yieldsTo reports whether c must neither hold up another request, nor take its answer for a
-// permission.
+// yieldsTo reports whether c has to fail because of another call's request. That is so if c asks
+// for permission and the other request doesn't. c must not hold up a stop that happens anyway, and
+// must not mistake the answer to that stop for a permission.
 func (c Call) yieldsTo(other Stop) bool {
 	return c.Kind == Permission && other.ID != "" && other.Kind != c.Kind
 }
@@ -113,11 +134,13 @@ type waiter struct {
 	Call
 	box Mailbox
 	own request
-	// last is the latest answer, which arrived at heard.
+	// last is the latest answer. The field heard is when that answer arrived, or when the request
+	// was posted if no answer has arrived since.
 	last  delivery
 	heard time.Time
-	// queued is the latest reason to wait. Once there is one, silence doesn't end the call, because
-	// the only manager may be on the machine that reboots first.
+	// queued is the latest reason that a leader has given for making the call wait. Once it is set,
+	// the call no longer fails after [maxSilence]. The call may be waiting for the machine of the
+	// only manager to reboot, and no answers arrive during that time.
 	queued string
 }
 
@@ -144,7 +167,9 @@ func (w *waiter) await(ctx context.Context) error {
 			return errors.New("the request is gone, probably because the engine has restarted" + w.wayOut(askAgain))
 		case w.last.Final && w.last.ID == w.own.ID:
 			return errors.New(printable.Line(w.last.Problem))
-		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)): // a later call has failed, and may have had less time
+		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)):
+			// A later call has replaced our request, and has failed. It may have had less time than
+			// we have, so we ask again.
 			w.last = delivery{}
 			if err := w.post(ctx); err != nil {
 				return err
@@ -172,7 +197,8 @@ func (w *waiter) await(ctx context.Context) error {
 
 const askAgain = "Ask again when the status shows nothing wrong, and allow enough time"
 
-// wayOut returns a sentence to append to an error, unless the engine stops anyway.
+// wayOut returns the given advice as a sentence to append to an error. It returns "" unless the
+// call asks for permission, because other callers may stop the engine in spite of the error.
 func (c Call) wayOut(text string) string {
 	if c.Kind != Permission {
 		return ""
@@ -180,8 +206,9 @@ func (c Call) wayOut(text string) string {
 	return ". " + text
 }
 
-// read takes note of a new answer to the request with the given ID, or to the call's own, which
-// an overlapping call may have replaced since.
+// read checks the mailbox for a new answer, and records it in w. The argument id identifies the
+// request that is in the mailbox now, which differs from the call's own request if an overlapping
+// call has replaced that. An answer to either request counts.
 func (w *waiter) read(id string) {
 	next := get[delivery](w.box, AnswerFile)
 	isNew := (next.ID == id || next.ID == w.own.ID) && (next.Final || !next.At.Equal(w.last.At))

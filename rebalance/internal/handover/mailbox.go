@@ -29,7 +29,8 @@ type Mailbox interface {
 	hasNoCaller() bool
 }
 
-// get returns the zero value if the message is missing or damaged, as it may be after a power cut.
+// get reads and decodes a message. It returns the zero value if the message is missing or damaged,
+// as it may be after a power cut.
 func get[T any](box Mailbox, name string) (message T) {
 	if json.Unmarshal(box.read(name), &message) != nil {
 		return *new(T)
@@ -49,14 +50,16 @@ func put(box Mailbox, name string, message any) error {
 	return err
 }
 
-// Folder is the mailbox in an engine's folder. The engine's service can reach neither the agent's
-// socket nor its keys.
+// Folder is a mailbox that consists of files in an engine's folder. Files are used because the
+// engine's service, which makes the request, can reach neither the agent's socket nor the agent's
+// keys.
 type Folder string
 
 // maxMessage is how many bytes of a file are read. A longer one is damaged.
 const maxMessage = 1 << 20
 
-// read drops errors, because the caller of Ask reports the silence.
+// read returns a file's content, or nil if the file can't be read. The error isn't needed: a
+// message that can't be read leaves the call without an answer, and [Call.Ask] reports that.
 func (f Folder) read(name string) []byte {
 	file, err := os.Open(filepath.Join(string(f), name))
 	if err != nil {
@@ -67,7 +70,8 @@ func (f Folder) read(name string) []byte {
 	return content
 }
 
-// write lets anyone read the file who may enter the folder, because a hook may run as root.
+// write replaces a file. The file is readable by everyone who may enter the folder, because the
+// caller may be a hook that runs as root, and the agent still has to read its request.
 func (f Folder) write(name string, content []byte) error {
 	return atomicfile.Replace(filepath.Join(string(f), name), content, 0o644, atomicfile.NoSync, atomicfile.IgnoreUmask)
 }

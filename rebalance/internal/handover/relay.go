@@ -11,13 +11,16 @@ import (
 type Relay struct {
 	Mailbox
 	// connected is when the agent last connected to its engine, in Unix nanoseconds.
-	connected  atomic.Int64
-	readers    atomic.Int32
+	connected atomic.Int64
+	// readers counts the calls of [Relay.Mark] that are running.
+	readers atomic.Int32
+	// delivering is held while an answer is written.
 	delivering sync.Mutex
 	abandoned  abandoned
 }
 
-// NewRelay returns the relay for an engine's folder. If that is empty, the mailbox is in memory.
+// NewRelay returns the relay for an engine's folder. If the argument folder is "", the mailbox is
+// kept in memory.
 func NewRelay(folder string) *Relay {
 	if folder == "" {
 		return &Relay{Mailbox: new(memory)}
@@ -25,18 +28,22 @@ func NewRelay(folder string) *Relay {
 	return &Relay{Mailbox: Folder(folder)}
 }
 
-// EngineConnected ends the mark of a request that is over: a new connection means that the engine
-// has been restarted. r may be nil.
+// EngineConnected must be called when the agent has opened a new connection to its engine. A new
+// connection means that the engine has been restarted, so [Relay.Mark] stops reporting any request
+// whose call has already ended. r may be nil.
 func (r *Relay) EngineConnected() {
 	if r != nil {
 		r.connected.Store(time.Now().UnixNano())
 	}
 }
 
-// maxReaders bounds the threads that a hanging disk can block.
+// maxReaders limits the concurrent calls of [Relay.Mark]. If the disk hangs, each call blocks a
+// thread.
 const maxReaders = 16
 
-// Mark returns the stop that is under way, or the zero value. r may be nil.
+// Mark returns the stop that the agent should report to the leader, or the zero value if there is
+// none. A stop is still reported after its call has ended: until the engine has restarted, but at
+// most for [Expiry]. r may be nil.
 func (r *Relay) Mark() (none Stop) {
 	if r == nil {
 		return none
@@ -54,8 +61,9 @@ func (r *Relay) Mark() (none Stop) {
 	return asked.Stop
 }
 
-// pending returns the latest request, if any. Its final answer ends it, because the caller may have
-// been killed before it could do so.
+// pending returns the latest request, if any. If the request has got its final answer, the returned
+// deadline is the time of that answer. The caller usually moves the deadline itself, but it may
+// have been killed before it could.
 func pending(box Mailbox) request {
 	asked := get[request](box, RequestFile)
 	if asked.ID == "" {
@@ -67,10 +75,10 @@ func pending(box Mailbox) request {
 	return asked
 }
 
-// Deliver passes on an answer, unless it is for an earlier request, or was overtaken by the final
-// one.
+// Deliver puts an answer into the mailbox. It discards the answer if it isn't for the current
+// request, or if that request already has its final answer.
 func (r *Relay) Deliver(a Answer) error {
-	if !r.delivering.TryLock() { // the disk may hang, and the leader repeats its answers
+	if !r.delivering.TryLock() { // don't queue up behind a hanging disk: the leader will repeat its answer
 		return errors.New("the previous answer is still being written")
 	}
 	defer r.delivering.Unlock()
@@ -80,8 +88,9 @@ func (r *Relay) Deliver(a Answer) error {
 	return put(r, AnswerFile, delivery{Answer: a, At: time.Now()})
 }
 
-// SetRemoved records whether the node has been removed from its cluster. No leader would answer its
-// requests then, and it has nothing to hand over. r may be nil.
+// SetRemoved records whether the node has been removed from its cluster. While it is removed, all
+// calls succeed at once, because the node has nothing to hand over and no leader would answer. r
+// may be nil.
 func (r *Relay) SetRemoved(isRemoved bool) error {
 	if r == nil || get[delivery](r, AnswerFile).Removed == isRemoved {
 		return nil

@@ -4,13 +4,16 @@ import "time"
 
 // Kind says what the caller does with the leader's answer. There are three kinds of stop:
 //
-//	            The engine stops    If the cluster can't spare the machine
-//	Certain     in any case         the node hands over what it safely can
-//	Advisory    perhaps             likewise, but the answer has a problem
-//	Permission  only on success     nothing moves, and the call waits or fails
+//   - [Certain]: the engine stops whatever the answer is. If the cluster can't spare the machine,
+//     the node still hands over what it safely can.
+//   - [Permission]: the engine only stops if the call succeeds. If the cluster can't spare the
+//     machine, nothing moves, and the call waits or fails.
+//   - [Advisory]: the caller may or may not obey the answer. The node hands over as for a certain
+//     stop. But if the cluster can't spare the machine, the answer reports a problem.
 //
-// The command asks for permission, unless it has --certain or runs in ExecStop. In a pod it can't
-// tell a preStop hook from a patching tool, so without a flag its stop is advisory.
+// The command "shearpin engine --hand-over" asks for permission, unless it has the flag --certain
+// or runs in systemd's ExecStop. In a pod, the command can't distinguish a preStop hook from a
+// patching tool, so without a flag its stop is advisory.
 type Kind string
 
 // The kinds of stop. Releases before 1.1 only know the first.
@@ -23,12 +26,13 @@ const (
 // Stop announces a clean stop of the engine, or asks for permission for one.
 type Stop struct {
 	ID string `json:"id"`
-	// Deadline is when the caller gives up waiting for the leader's answer. Once the wait is over,
-	// it is the end of the wait.
+	// Deadline is when the caller gives up waiting for the leader's answer. If the call ends
+	// earlier, the deadline is moved to the time when the call ended.
 	Deadline time.Time `json:"deadline"`
-	// BySystemd means that systemd has begun to stop the engine. That delays the node's failover,
-	// even if nothing is handed over.
+	// BySystemd means that systemd has begun to stop the engine. The leader then gives the node
+	// time to restart before failing it over, even if nothing could be handed over.
 	BySystemd bool `json:"certain,omitempty"`
-	// Kind came with 1.1. Older agents drop it, and older leaders ignore it.
+	// Kind was added in release 1.1. Older agents don't pass it on, and older leaders ignore it, so
+	// they treat every stop as certain.
 	Kind Kind `json:"kind,omitempty"`
 }
