@@ -85,7 +85,7 @@ func TestWhatAClientWouldMeet(t *testing.T) {
 		"no connections left":      {enginePort, func(net.Conn) {}, "closes their connections"},
 		"no answer":                {enginePort, says(""), "doesn't answer"},
 		"another service":          {enginePort, says("SSH-2.0-OpenSSH_9.2p1 Debian-2\r\n"), "isn't that of a KV engine"},
-		"a request for a login":    {management, says("HTTP/1.1 401 Unauthorized\r\n\r\n"), ""},
+		"a request for a login":    {management, says("HTTP/1.1 401 Denied\r\n\r\n"), ""},
 		"a silent management port": {management, says(""), "doesn't answer"},
 	} {
 		t.Run(name, func(t *testing.T) {
