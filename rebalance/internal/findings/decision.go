@@ -9,64 +9,93 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Finding is what is known about the copies of one vbucket. The zero value allows everything. Its
-// methods don't modify it. It is stored as it is, since 1.0.
+// Finding is what is known about the copies of one vbucket. The zero value means that nothing is
+// wrong, and allows every step. Methods don't modify a Finding, but return a new one. Its JSON has
+// been part of the store's format since 1.0.
 //
-// Provided that each fault has been seen by a reading, these invariants hold after every step
+// Provided that a comparison has seen each fault, these invariants hold after every step
 // (TestTheInvariantsHoldInAllShortHistories):
 //
-//  1. It is open exactly if [Bucket.Describe] lists something, so it blocks nothing in silence.
-//  2. Copies only names copies that exist, and Obsolete only nodes outside the chain.
-//  3. If the active is good, all good copies are readable and equal to it.
-//  4. A good copy in the chain is right.
-//  5. A right copy is in the chain, or is protected.
-//  6. It ends if the whole chain is read and found equal, unless a protected copy is outside.
+//  1. The finding is open if and only if [Bucket.Describe] lists something for it. So the status
+//     shows every finding that can block a step.
+//  2. The field Copies only names copies that exist, and the field Obsolete only names nodes
+//     outside the chain.
+//  3. If the active is good, all good copies are readable and equal to the active.
+//  4. Every good copy in the chain is right.
+//  5. At least one right copy is in the chain, or is protected.
+//  6. The finding ends if all copies in the chain are read and found equal, unless a protected copy
+//     is outside the chain.
 //
-// Once a loss is reported, or an operator keeps a wrong copy, no right copy need exist, so 4 and 5
-// no longer apply. 3 then holds once new copies have been compared with all others. Recheck makes
-// package scrub compare those in the chain even if the finding has ended.
+// Once a loss has been reported, or an operator has kept a wrong copy, there may be no right copy
+// left, so invariants 4 and 5 no longer apply. Invariant 3 then only holds after the new copies
+// have been compared with all others. The field Recheck makes package scrub compare the copies in
+// the chain, even if the finding has ended.
 type Finding struct {
-	// Copies has the copies that were read, by node. It is empty unless some of them differ or are
-	// unreadable.
+	// Copies describes the copies that the finding is about, by node. They may be inside or outside
+	// the chain. A copy that has no entry is not good while the finding is open.
+	//
+	// Invariant: Copies is empty unless some of these copies differ or are unreadable. The finding
+	// is open exactly while Copies is not empty.
 	Copies map[string]Copy `json:"copies,omitempty"`
-	// Right is the variant that is known to be right, or 0.
+	// Right is the number of the variant that is known to be right, or 0 if that is unknown. It is
+	// set when an operator chooses a copy, or when a comparison shows that only expiries differ and
+	// that one copy has the latest ones. It is reset when a comparison finds a new difference.
 	Right int `json:"right,omitempty"`
-	// Kind says how the variants differ, and Base is the node that they were compared with.
+	// Kind says how the variants differed in the latest comparison that found a difference.
 	Kind cluster.DifferenceKind `json:"kind,omitempty"`
-	Base string                 `json:"base,omitempty"`
-	// Values means that a comparison without values may miss the difference.
+	// Base is the node that the other copies were compared with in the latest comparison that found
+	// a difference. It had the active at that time. Its copy may have been deleted since.
+	Base string `json:"base,omitempty"`
+	// Values means that a difference was found by a comparison that included the documents' values.
+	// Later comparisons must then include the values too, or they could miss the difference and end
+	// the finding by mistake.
 	Values bool `json:"values,omitempty"`
-	// Obsolete are the nodes outside the chain whose copies must not be reused.
+	// Obsolete lists the nodes whose copies were not good when the finding ended. These copies must
+	// not be reused. A node stays listed until its copy is deleted.
+	//
+	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`
-	// Due is [Copy].Expires of the active as of the last update, unless that copy was good.
-	// Reported is the latest such time for which a loss has been reported.
-	Due      int64 `json:"due,omitempty"`
+	// Due is the Unix time at which the active may begin to expire documents too early: the
+	// active's [Copy].Expires as of the last [Records.Update]. It is 0 if the active was good then,
+	// or had no early expiry. It is kept apart from Copies so that the next update can still report
+	// the loss, even if the active has changed or the finding has ended meanwhile.
+	Due int64 `json:"due,omitempty"`
+	// Reported is the latest value of Due for which a loss has been reported, so that no loss is
+	// reported twice. It never decreases.
 	Reported int64 `json:"reported,omitempty"`
-	// Recheck means that a copy has joined the chain while the finding was open, and that the chain
-	// hasn't been compared in full since. It outlasts the finding. Since 1.2.
+	// Recheck means that a copy has joined the chain while the finding was open, and that the
+	// copies in the chain haven't all been compared since. It stays set when the finding ends, and
+	// only such a full comparison clears it. Since 1.2.
 	Recheck bool `json:"recheck,omitempty"`
 }
 
 // Copy is what is known about one copy.
 type Copy struct {
-	// Variant is positive, and the same for copies that aren't known to differ.
+	// Variant is the number of the copy's variant. It is always positive. Two copies have the same
+	// number unless they are known to differ, or may differ because one of them is new and hasn't
+	// been compared.
 	Variant int `json:"variant"`
-	// Documents is how many documents differ from those on [Finding].Base.
-	Documents  int  `json:"documents,omitempty"`
+	// Documents is how many documents differed from the copy on [Finding].Base when the two copies
+	// were compared.
+	Documents int `json:"documents,omitempty"`
+	// Unreadable means that the node failed to read some documents of the copy, the last time it
+	// tried. An unreadable copy is never good.
 	Unreadable bool `json:"unreadable,omitempty"`
-	// Expires is the first Unix time at which a document may expire earlier than in another copy,
-	// or 0.
+	// Expires is the earliest Unix time at which a document may expire in this copy although it
+	// lives longer in another copy. It is 0 if no such document is known.
 	Expires int64 `json:"expires,omitempty"`
 }
 
 // IsOpen reports whether copies differ or are unreadable.
 func (f Finding) IsOpen() bool { return len(f.Copies) > 0 }
 
-// NeedsCheck reports whether the vbucket has to be compared again.
+// NeedsCheck reports whether the vbucket's copies have to be compared again: because the finding is
+// open, or because a new copy has yet to be compared.
 func (f Finding) NeedsCheck() bool { return f.IsOpen() || f.Recheck }
 
 func (f Finding) nodes() []string { return slices.Sorted(maps.Keys(f.Copies)) }
 
+// hasVariants reports whether the copies belong to more than one variant.
 func (f Finding) hasVariants() bool {
 	nodes := f.nodes()
 	return slices.ContainsFunc(nodes, func(node string) bool { return f.Copies[node].Variant != f.Copies[nodes[0]].Variant })
@@ -75,8 +104,9 @@ func (f Finding) hasVariants() bool {
 // IsUnreadable reports whether a node has failed to read its copy.
 func (f Finding) IsUnreadable(node string) bool { return f.Copies[node].Unreadable }
 
-// IsGood reports whether nothing speaks against a node's copy. A copy that was built since the
-// finding was made isn't good until it has been compared.
+// IsGood reports whether a node's copy is good, as the package documentation defines that. While
+// the finding is open, a copy that was built after the finding was made isn't good until it has
+// been compared. Without an open finding, every copy is good unless it is obsolete.
 func (f Finding) IsGood(node string) bool {
 	if !f.IsOpen() {
 		return !slices.Contains(f.Obsolete, node)
@@ -85,7 +115,8 @@ func (f Finding) IsGood(node string) bool {
 	return isKnown && !c.Unreadable && (c.Variant == f.Right || !f.hasVariants())
 }
 
-// EqualsBase reports whether a node's copy is readable, and was equal to that on [Finding].Base.
+// EqualsBase reports whether a node's copy is readable, and is of the same variant as the copy on
+// [Finding].Base.
 func (f Finding) EqualsBase(node string) bool {
 	c, isKnown := f.Copies[node]
 	return isKnown && !c.Unreadable && c.Variant == f.Copies[f.Base].Variant
@@ -93,15 +124,22 @@ func (f Finding) EqualsBase(node string) bool {
 
 func (f Finding) hasGoodCopy() bool { return slices.ContainsFunc(f.nodes(), f.IsGood) }
 
-// Names reports whether the finding is about a node's copy. Outside the chain, such a copy must not
-// be reused.
+// Names reports whether the finding mentions a node's copy, in Copies or in Obsolete. If such a
+// copy is outside the chain, it must not be reused.
 func (f Finding) Names(node string) bool {
 	_, isKnown := f.Copies[node]
 	return isKnown || slices.Contains(f.Obsolete, node)
 }
 
 // Protects reports whether a node's copy must be kept, because it may be better than the active of
-// chain. A vbucket without an active is lost, and other checks protect its old copies.
+// chain. Nothing is protected if the active is good. Otherwise the good copies are protected, or,
+// if there are none, all copies in the chain and in the finding.
+//
+// If the active is unreadable and the chain has no good copy, the copies in the chain are protected
+// even if a good copy exists outside it, because only they have the newer documents.
+//
+// Nothing is protected if the chain has no active. Such a vbucket is lost, and other checks protect
+// its old copies.
 func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	_, isKnown := f.Copies[node]
 	switch {
@@ -120,8 +158,13 @@ func (f Finding) Outside(chain vbmap.Chain) []string {
 	return lists.Keep(lists.Exclude(f.nodes(), chain...), func(node string) bool { return f.Protects(node, chain) })
 }
 
-// Shielded returns the chain to use if its active had to be promoted. An active whose documents
-// expire too early deletes them from its replicas too, so one protected copy has to stay outside.
+// Shielded returns the chain to use when the janitor has had to promote the active of the given
+// chain, whether that copy is good or not.
+//
+// An active whose documents expire too early deletes them from its replicas too. If the promoted
+// copy may do that, Shielded removes one protected replica of another variant from the chain, so
+// that this replica keeps the documents. It returns the chain unchanged if a protected copy is
+// already outside the chain.
 func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
 	mayExpireEarly := f.Kind == cluster.DiffersExpiry || f.Copies[chain.Active()].Expires != 0
 	if !mayExpireEarly || len(f.Outside(chain)) > 0 {
@@ -135,12 +178,18 @@ func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
 	return chain
 }
 
-// MayBuild reports whether the active of chain may build a copy on a node.
+// MayBuild reports whether a new copy may be built on a node, from the active of the given chain.
+// That is not allowed if the active is unreadable, or if it would overwrite a protected copy.
 func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 	return !f.IsUnreadable(chain.Active()) && !f.Protects(node, chain)
 }
 
-// Allows reports whether a voluntary step may change a vbucket's chain from old to new.
+// Allows reports whether a voluntary step may replace a vbucket's old chain with the new one. While
+// the finding is open, a step has to meet three conditions:
+//
+//   - If the active changes, the new active is a good copy that is already in the old chain.
+//   - No protected copy leaves the chain, unless the new active is good.
+//   - Each node that joins the chain may get a copy, according to [Finding.MayBuild].
 func (f Finding) Allows(old, new vbmap.Chain) bool {
 	if !f.IsOpen() || old.Active() == vbmap.Undefined {
 		return true
@@ -153,8 +202,10 @@ func (f Finding) Allows(old, new vbmap.Chain) bool {
 	return !slices.ContainsFunc(lists.Exclude(old, new...), mustStay) && !slices.ContainsFunc(lists.Exclude(new, old...), cannotJoin)
 }
 
-// closest returns an allowed chain that resembles wanted. It keeps the active and the protected
-// copies of old, and takes its other replicas from wanted, then from old, and then from spare.
+// closest returns a chain that the finding allows, and that is as close as possible to the wanted
+// chain. It keeps the active and the protected copies of the old chain. It fills the other slots
+// first with nodes from the wanted chain, then with nodes from the old chain, and then with the
+// spare nodes.
 func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 	fixed := lists.Union(old[:1], lists.Keep(old.Members(), func(node string) bool { return f.Protects(node, old) }))
 	possible := lists.Keep(lists.Union(wanted.Members(), old.Members(), spare), func(node string) bool {
@@ -164,11 +215,13 @@ func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 	return vbmap.Chain(members[:min(len(members), max(len(fixed), len(wanted.Members())))]).Aligned(max(len(fixed), len(wanted)))
 }
 
-// Bucket has the findings of a bucket's vbuckets.
+// Bucket has the findings of a bucket, by vbucket. A vbucket without an entry has the zero Finding.
 type Bucket map[uint16]Finding
 
-// Restrict returns as much of target as the findings allow, and the vbuckets that don't get their
-// chains. Their empty slots are still filled, if necessary on the nodes in spare.
+// Restrict takes the current map and the target map of a rebalance, and limits the rebalance to
+// what the findings allow. It returns the map to aim for instead, and the vbuckets that can't have
+// their chains from the target map. Those vbuckets still get their missing replicas where the
+// findings allow that, if necessary on the nodes in the argument spare.
 func (b Bucket) Restrict(current, target vbmap.Map, spare []string) (allowed vbmap.Map, skipped []uint16) {
 	allowed = slices.Clone(target)
 	for _, vb := range b.Open() {
@@ -185,8 +238,9 @@ func (b Bucket) Open() []uint16 {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool { return !b[vb].IsOpen() })
 }
 
-// Needing returns the vbuckets that can't do without one of nodes, because it has their active or
-// a protected copy.
+// Needing returns the vbuckets with an open finding that can't do without one of the given nodes. A
+// vbucket needs a node if the node has its active according to the given map, or has a protected
+// copy.
 func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		isNeeded := func(node string) bool { return node == chains[vb].Active() || b[vb].Protects(node, chains[vb]) }
@@ -194,8 +248,9 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	})
 }
 
-// WithoutIntactCopy returns the vbuckets whose active is unreadable, and of which no good copy is
-// known, although node may have an old one that nobody has looked at.
+// WithoutIntactCopy returns the vbuckets for which an old copy on the given node could be the only
+// intact one. In these vbuckets the active is unreadable, no good copy is known, and the finding
+// says nothing about the node, so nobody has checked whether the node has a copy.
 func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)

@@ -11,24 +11,31 @@ import (
 
 // This file decides how findings begin, change and end.
 
-// Evidence is the result of reading the copies in a chain. It leaves out those that timed out.
+// Evidence is the result of reading and comparing the copies in a chain once. A copy whose reading
+// has timed out doesn't appear in it.
 type Evidence struct {
-	// Readable says for each copy whether its node could read all of it.
+	// Readable says, by node, whether the node could read all documents of its copy. A node has no
+	// entry if that is unknown.
 	Readable map[string]bool
-	// Differing counts, for each replica that was compared with the active, the documents that
-	// differ. If one of the two is unreadable, it counts those that the other lacks, and only has
-	// an entry if there are any.
+	// Differing has an entry for each replica that was compared with the active, by node. The value
+	// is the number of documents that differ, so 0 means that the two copies are equal.
+	//
+	// If one of the two copies is unreadable, only their keys can be compared. The value is then
+	// the number of documents that the readable copy lacks. If it lacks none, there is no entry,
+	// because equal keys don't prove that the copies are equal.
 	Differing map[string]int
-	// Kind and Keep are as in [cluster.ReplicaDifference]. Values means that values were compared.
+	// Kind says how the copies differ. Keep is the node with the best copy, or empty if that is
+	// unknown. Values means that the comparison included the documents' values.
 	Kind   cluster.DifferenceKind
 	Keep   string
 	Values bool
 
-	// expires is filled by [Evidence.ExpiresEarly].
+	// expires has, by node, the earliest Unix time at which a document expires in that node's copy
+	// although it lives longer in another copy. [Evidence.ExpiresEarly] fills it.
 	expires map[string]int64
 }
 
-// covers reports whether all copies in chain were readable, and were compared.
+// covers reports whether all copies in the given chain were readable, and were compared.
 func (e Evidence) covers(chain vbmap.Chain) bool {
 	isMissed := func(node string) bool { return !e.Readable[node] }
 	return len(e.Differing) == len(chain.Replicas()) && !slices.ContainsFunc(chain.Members(), isMissed)
@@ -49,8 +56,9 @@ func (f Finding) unusedVariant() int {
 	return highest + 1
 }
 
-// presumedVariant returns the variant of a copy that is read for the first time. It is only assumed
-// to equal the others if they all agree.
+// presumedVariant returns the variant for a copy that the finding doesn't know yet. If all known
+// copies are of one variant, the new copy is assumed to be of that variant too. Otherwise there is
+// no telling which copies it equals, so it gets a variant of its own.
 func (f Finding) presumedVariant() int {
 	if f.IsOpen() && !f.hasVariants() {
 		return f.Copies[f.nodes()[0]].Variant
@@ -58,7 +66,8 @@ func (f Finding) presumedVariant() int {
 	return f.unusedVariant()
 }
 
-// With returns the finding after the copies in chain were read.
+// With returns the finding that results from adding the evidence e, which comes from reading the
+// copies in the given chain. It may open a finding, change it or end it.
 func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	hasRival := len(f.Outside(chain)) > 0
 	f = f.clone()
@@ -81,7 +90,9 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// A wrong active may have spoiled a right replica, but not the copy that has left the chain.
+	// If the active equals a copy that is known to be right, the active is right too. That doesn't
+	// follow while a protected copy is outside the chain: a wrong active may have spoiled the right
+	// replica and so made the two equal, and then only the copy outside the chain is still right.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
@@ -109,9 +120,11 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	return f.in(chain)
 }
 
-// WithOldCopies returns the finding after copies outside the chain have turned up on nodes. They
-// may have the documents that an unreadable active has lost, although nobody could read them when
-// the finding was made.
+// WithOldCopies returns the finding after old copies of the vbucket have turned up on the given
+// nodes, outside the chain. If the active is unreadable and the chain has no good copy, it adds the
+// old copies to the finding, which protects them. They may have the documents that the active can't
+// read, although their nodes couldn't be asked when the finding was made. In all other cases the
+// finding is unchanged.
 func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	if !f.IsUnreadable(chain.Active()) || f.Keep(chain) != "" {
 		return f
@@ -125,8 +138,12 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	return f
 }
 
-// WithNewCopies returns the finding after replicas have been filled. Until they are compared, they
-// share the doubt about their active. Otherwise they would count as good once that has left.
+// WithNewCopies returns the finding after new replicas in the given chain have received their
+// documents. The function hasData reports whether a node's copy has received any.
+//
+// If the active is readable but not good, the new replicas are recorded as being of the active's
+// variant, until they are compared. Without that record, they would count as good once the active
+// had left the chain, although they were built from it.
 func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool) Finding {
 	source, isKnown := f.Copies[chain.Active()]
 	if !isKnown || source.Unreadable || f.IsGood(chain.Active()) {
@@ -139,8 +156,9 @@ func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool
 	return f
 }
 
-// Without returns the finding after the copies for which isGone returns true have been deleted.
-// isLoss means that the right copy may have been among them.
+// Without returns the finding after some copies have been deleted. The function isGone reports
+// whether a node's copy is among them. The result isLoss means that the right copy may have been
+// deleted, because none of the remaining copies is good.
 func (f Finding) Without(chain vbmap.Chain, isGone func(node string) bool) (_ Finding, isLoss bool) {
 	gone := lists.Keep(f.nodes(), isGone)
 	isLoss = len(gone) > 0 && !slices.ContainsFunc(lists.Exclude(f.nodes(), gone...), f.IsGood)
@@ -150,8 +168,9 @@ func (f Finding) Without(chain vbmap.Chain, isGone func(node string) bool) (_ Fi
 	return f.in(chain), isLoss
 }
 
-// Chosen returns the finding after an operator has declared a node's copy to be right, with
-// whatever it has lost.
+// Chosen returns the finding after an operator has declared a node's copy to be the right one. The
+// operator has accepted the loss of any unreadable documents, so that copy no longer counts as
+// unreadable.
 func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	if !f.IsOpen() {
 		return f
@@ -167,19 +186,24 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	return f.in(chain)
 }
 
-// in returns what is left of the finding if the vbucket has the given chain.
+// in returns the finding as it applies to a vbucket with the given chain. It ends the finding if
+// all copies are good, or if the active is good and no bad copy is left in the chain. The bad
+// copies outside the chain then become obsolete. It also sets Recheck if the chain has a copy that
+// an open finding doesn't know.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
 		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
 	}
-	// An obsolete copy only gets back into its chain as the last one, or under an older manager.
+	// A copy that is back in its chain is no longer obsolete. It can only have got back because it
+	// was the vbucket's last copy, or under an older manager that doesn't know of findings.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })
 	return f
 }
 
-// withReported adds a difference as [Bucket.Describe] lists it.
+// withReported returns the finding with one difference added. The difference is in the form that
+// [Bucket.Describe] returns, which is also the form in which release 0.9 stored it.
 func (f Finding) withReported(d cluster.DifferingCopies) Finding {
 	f = f.clone()
 	f.Base, f.Kind = d.Nodes[0], d.Kind

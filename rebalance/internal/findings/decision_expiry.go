@@ -7,8 +7,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// An active whose documents expire too early deletes them from its replicas too. The copies are
-// then equal, so only the time tells that loss from a repair by clients.
+// This file tracks when documents will expire too early. An active whose documents expire too early
+// deletes them from its replicas too. Afterwards the copies are equal, just as they would be if
+// clients had repaired the documents by rewriting them. A comparison can't tell these two cases
+// apart, so a loss is reported if the time of the first early expiry passes while the active is
+// still in doubt.
 
 // earliest returns the earliest of the Unix times that aren't 0, or else 0.
 func earliest(times ...int64) (first int64) {
@@ -20,8 +23,8 @@ func earliest(times ...int64) (first int64) {
 	return first
 }
 
-// ExpiresEarly notes that a document expires on node at a Unix time, and later in another copy. It
-// ignores the time 0.
+// ExpiresEarly records that a document in a node's copy expires at the given Unix time, although it
+// lives longer in another copy. The time 0 means that there is no such document, and is ignored.
 func (e *Evidence) ExpiresEarly(node string, at int64) {
 	if e.expires == nil {
 		e.expires = map[string]int64{}
@@ -29,8 +32,10 @@ func (e *Evidence) ExpiresEarly(node string, at int64) {
 	e.expires[node] = earliest(e.expires[node], at)
 }
 
-// expiry returns [Copy].Expires for a node that e has compared. What was known before still holds
-// if the copy with the later expiries may not have taken part.
+// expiry returns the new value of [Copy].Expires for a node whose copy is covered by the evidence
+// e. If some copy in the finding was left out of the comparison, that copy may be the one with the
+// later expiries. The comparison then can't show that an early expiry is gone, so the earlier value
+// still counts.
 func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	expires := e.expires[node]
 	if len(e.Differing) > 1 { // a replica may share the expiry in which the active differs from another
@@ -46,8 +51,9 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	return expires
 }
 
-// at returns the finding at the time now. isLoss means that documents may have expired too early
-// since the last call, on the active of that time or on that of chain.
+// at returns the finding with Due and Reported brought up to the given time. The result isLoss
+// means that an early expiry has become due that has not been reported yet. That expiry may be on
+// the active of the given chain, or on the copy that was the active at the previous call.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
 	before := f.Due
 	f.Due = 0

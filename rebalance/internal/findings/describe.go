@@ -14,12 +14,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Keep returns the first node of a chain that has a good copy, or "".
+// Keep returns the node whose copy an operator should keep: the first node of the given chain that
+// has a good copy. It returns "" if the chain has no good copy.
 func (f Finding) Keep(chain vbmap.Chain) string {
 	return cmp.Or(lists.Keep(chain.Members(), f.IsGood)...)
 }
 
-// substitute returns a node of chain whose copy is good, or else readable and like node's, or "".
+// substitute returns a node of the given chain whose copy could be kept in place of the given
+// node's copy. It prefers a good copy, and otherwise takes a readable copy of the same variant as
+// the given node's. It returns "" if there is neither.
 func (f Finding) substitute(node string, chain vbmap.Chain) string {
 	isAlike := func(other string) bool {
 		return f.Copies[other].Variant == f.Copies[node].Variant && !f.IsUnreadable(other)
@@ -27,7 +30,8 @@ func (f Finding) substitute(node string, chain vbmap.Chain) string {
 	return cmp.Or(f.Keep(chain), cmp.Or(lists.Keep(chain.Members(), isAlike)...))
 }
 
-// Describe returns the findings as the status lists them.
+// Describe returns the open findings in the form in which the status lists them: the pairs of
+// copies that differ, and the copies that are unreadable.
 func (b Bucket) Describe(chains vbmap.Map) (differing []cluster.DifferingCopies, unreadable []cluster.UnreadableCopy) {
 	for _, vb := range b.Open() {
 		f := b[vb]
@@ -55,7 +59,9 @@ func (b Bucket) Describe(chains vbmap.Map) (differing []cluster.DifferingCopies,
 	return differing, unreadable
 }
 
-// Refusal returns the error for a step that the findings of vbs rule out, or nil if vbs is empty.
+// Refusal returns the error for a step that is refused because of the findings of the vbuckets in
+// vbs. The error wraps [cluster.ErrCopiesInDoubt], and tells the operator what to do first. Refusal
+// returns nil if vbs is empty.
 func (b Bucket) Refusal(doc store.BucketDoc, vbs []uint16) error {
 	if len(vbs) == 0 {
 		return nil
@@ -71,7 +77,9 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		keep := b[vb].Keep(doc.Map[vb])
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
-	// The node that the operator chooses needs a copy of every vbucket in the command.
+	// A keep-copy command names one node, which must have a copy of every vbucket in the command.
+	// So if the vbuckets without a good copy aren't all on the same nodes, no single command will
+	// do.
 	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
 	undecided := byKeep[""]
 	for _, vb := range undecided {
@@ -89,13 +97,15 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 	return "run " + strings.Join(commands, ", and then ")
 }
 
-// Promoted describes the vbuckets in which a failover makes a copy active that isn't good.
+// Promoted returns the warning for a failover that has promoted copies that aren't good. The
+// argument vbs lists the affected vbuckets.
 func Promoted(vbs []uint16) string {
 	return fmt.Sprintf("the new active of vb %s is unreadable, or differs from a copy that may be right",
 		strings.Join(lists.Ranges(vbs), ", "))
 }
 
-// Cost says what an operator loses by keeping a node's copy, or returns "".
+// Cost says why documents may be lost if an operator keeps a node's copy and gives up the others.
+// It returns "" if the finding gives no reason to expect that.
 func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	var costs []string
 	if f.IsUnreadable(node) {
@@ -113,9 +123,13 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	return strings.Join(costs, ", and ")
 }
 
-// Avoidable returns the vbuckets of vbs in which node's copy is unreadable although the chain has a
-// better one, and the error that refuses to keep it. A replica doesn't count if report says that it
-// doesn't answer or lacks changes: it couldn't be kept either.
+// Avoidable checks an operator's choice to keep the given node's copies of the vbuckets in vbs. It
+// refuses the vbuckets in which that copy is unreadable although the chain has a better copy,
+// because the loss of documents is avoidable there. It returns those vbuckets, and an error that
+// names the better copy of the first one.
+//
+// A replica doesn't count as better if the argument report says that it doesn't answer or lacks
+// changes, because the operator couldn't keep that replica either.
 func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
 	outOfSync := map[uint16][]string{}
 	for _, d := range report.Differences {

@@ -19,41 +19,57 @@ import (
 )
 
 const (
-	// keyPrefix and ScrubPrefix are followed by a bucket's name, in the store. The second is for
-	// the record of the background comparison, which is where release 0.9 keeps its differences.
+	// keyPrefix and ScrubPrefix are prefixes of keys in the store, and are followed by a bucket's
+	// name. The key with keyPrefix has the bucket's findings. The key with ScrubPrefix belongs to
+	// the background comparison. Release 0.9 stored the differences there, so that key is read if
+	// the bucket has no record of findings.
 	keyPrefix   = "findings/"
 	ScrubPrefix = "scrub/"
-	// maxFindings keeps a record below the size limit of common stores.
+	// maxFindings is how many vbuckets of one bucket may have a finding. It keeps the bucket's
+	// record below the size limit of common stores.
 	maxFindings = 4096
 	// storeTimeout bounds the loading, saving or deletion of a record.
 	storeTimeout = 5 * time.Second
 )
 
 // Records keeps the findings of all buckets, in the store and in memory. It is safe for concurrent
-// use, and reads don't wait for writes. A nil *Records has no findings.
+// use, and reads don't wait for writes. On a nil *Records, [Records.Of] returns no findings and
+// [Records.Update] does nothing.
 type Records struct {
 	Store store.Store
 	Log   *slog.Logger
-	// Lose reports a possible loss.
+	// Lose is called to report a possible loss when documents may have expired too early on an
+	// active.
 	Lose func(context.Context, store.BucketDoc, cluster.PossibleLoss) error
 
 	buckets sync.Map // from a bucket's name to its *entry
 }
 
+// entry is the state of one bucket.
 type entry struct {
+	// latest is the bucket's newest record, or nil until the record has been loaded from the store.
+	// It may be newer than the stored record.
 	latest atomic.Pointer[record]
-	// writing guards isUnsaved, which means that the store may not have the latest record.
+	// writing is held during an update, so that a bucket's updates run one at a time. It also
+	// guards isUnsaved, which means that the store may not have the latest record yet.
 	writing   sync.Mutex
 	isUnsaved bool
 }
 
-// record is the stored form of a bucket's findings. It is replaced, and never modified.
+// record is the stored form of a bucket's findings. An update replaces the record and never
+// modifies it, so readers need no lock.
 //
-// An older copy is kept, because a finding protects copies, and package scrub checks it again until
-// it ends. If it has been resolved since, it may block moves until then, and a copy that was
-// deleted on purpose may be reported as a possible loss. Later findings are lost. The next
-// comparison finds them again, but only among the copies in a chain.
+// If the store is replaced with an older copy of itself, the older record is used as it is. That is
+// the safe choice, because findings protect copies, and package scrub checks each finding again
+// until it ends. It has two costs:
+//
+//   - A finding that has been resolved since may block moves until it is checked again. A copy that
+//     was deleted on purpose may also be reported as a possible loss.
+//   - Findings that were made since are lost. The next comparison finds the same faults again, but
+//     only among the copies that are in a chain.
 type record struct {
+	// UUID is the bucket's UUID. A record with another UUID belongs to an earlier bucket of the
+	// same name, and is ignored.
 	UUID     string `json:"uuid"`
 	VBuckets Bucket `json:"vbuckets,omitempty"`
 }
@@ -63,7 +79,8 @@ func (r *Records) entry(bucket string) *entry {
 	return found.(*entry)
 }
 
-// Of returns the findings of a bucket with the map in doc. Only the first call reads the store.
+// Of returns a bucket's findings as they apply to the map in doc. Only the first successful call
+// for a bucket reads the store.
 func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
 	if r == nil {
 		return nil, nil
@@ -87,8 +104,9 @@ func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
 	return b, nil
 }
 
-// Known returns the finding of one vbucket, and never waits. [Records.Update] must have been called
-// for its bucket, as every repair does.
+// Known returns the finding of one vbucket as it applies to the given chain. It only looks in
+// memory, so it never waits. It knows no findings until the bucket's record has been loaded by
+// [Records.Of] or [Records.Update]. Every repair of a bucket calls Update.
 func (r *Records) Known(bucket string, vb uint16, chain vbmap.Chain) Finding {
 	if latest := r.entry(bucket).latest.Load(); latest != nil {
 		return latest.VBuckets[vb].in(chain)
@@ -96,7 +114,8 @@ func (r *Records) Known(bucket string, vb uint16, chain vbmap.Chain) Finding {
 	return Finding{}
 }
 
-// IsEmpty reports whether no bucket has a finding, under the same condition as [Records.Known].
+// IsEmpty reports whether no bucket has a finding. Like [Records.Known], it only sees the records
+// that have already been loaded.
 func (r *Records) IsEmpty() bool {
 	for _, e := range r.buckets.Range {
 		if latest := e.(*entry).latest.Load(); latest != nil && len(latest.VBuckets) > 0 {
@@ -127,8 +146,9 @@ func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error
 	return &stored, err
 }
 
-// read skips a record that can't be decoded. It would otherwise stop all repairs for good, whereas
-// the next comparison finds the same differences again.
+// read decodes the value of a key. It logs a value that can't be decoded, and treats it as absent.
+// Returning an error would stop all repairs of the bucket for good, whereas the next comparison
+// finds the same differences again.
 func (r *Records) read(ctx context.Context, key string, into any) (found bool, err error) {
 	value, _, err := r.Store.Get(ctx, key)
 	if err != nil {
@@ -148,11 +168,15 @@ func ignoreNotFound(err error) error {
 	return err
 }
 
-// ErrNotStored means that only this manager knows the latest findings.
+// ErrNotStored means that changed findings could not be written to the store. They still apply in
+// this manager, but the next manager wouldn't know of them.
 var ErrNotStored = errors.New("the findings could not be stored")
 
-// Update lets edit change a bucket's findings, and stores them if it has. If the store fails, they
-// apply all the same, and the next call tries again.
+// Update calls edit to change a bucket's findings, reports any early expiries that have become due,
+// and stores the findings if they have changed.
+//
+// If the write to the store fails, the error wraps [ErrNotStored]. The changed findings then apply
+// all the same, and the next call of Update tries to store them again.
 func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Bucket) error) error {
 	if r == nil {
 		return nil
@@ -187,8 +211,9 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	return nil
 }
 
-// reportExpiries reports the vbuckets whose early expiries have become due, and notes that in b.
-// If it fails, b stays as it is, so that the next update tries again.
+// reportExpiries reports a possible loss for the vbuckets whose early expiries have become due, and
+// records in b that it has done so. If the report fails, b stays as it is, so that the next update
+// tries again.
 func (r *Records) reportExpiries(ctx context.Context, doc store.BucketDoc, b Bucket) {
 	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "documents may have expired earlier on the active than in another copy"}
 	next := Bucket{}

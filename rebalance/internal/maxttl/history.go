@@ -6,32 +6,58 @@ import (
 	"slices"
 )
 
-// History has what the next edit must know about earlier ones, by collection ID. It lacks the
-// collections that were never modified. Its JSON is stored.
+// History records the earlier modifications of a bucket's collections, as far as they are needed to
+// decide whether the next edit of a limit is safe. Its keys are collection IDs. A collection that
+// is known never to have been modified has no entry.
+//
+// A History is stored as JSON. Its methods don't modify it, but return a new History.
 type History map[uint32]past
 
+// past is the history of one collection.
 type past struct {
-	// Pending means that some copy may lack a modification, and Raised that this may be a raise.
+	// Pending means that some copy may not have the collection's latest modification on disk. It is
+	// set before a modification is made, and only [History.Confirmed] clears it.
 	Pending bool `json:"pending,omitempty"`
-	Raised  bool `json:"raised,omitempty"`
-	// Origins are the limits that a creation event may have. There can be several, because a
-	// vbucket that is flushed or recreated gets new events.
+	// Raised means that one of the pending modifications may be a raise. While it is set, the next
+	// modification of the collection has to wait: see [History.MustWait].
+	//
+	// Invariant: Raised implies Pending.
+	Raised bool `json:"raised,omitempty"`
+	// Origins are the own limits that the collection's creation event may carry in some vbucket,
+	// oldest first. The first origin is normally the limit that the collection was created with.
+	// There can be more, because a vbucket that is flushed or recreated gets a new creation event,
+	// with the limit of that moment.
+	//
+	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The
+	// default collection has no origins, because it has no creation event.
 	Origins []origin `json:"origins,omitempty"`
-	// Branches is as it was last passed to [History.After].
+	// Branches is the checksum of the vbuckets' histories that [History.After] was given at the
+	// collection's last modification, or 0 if that was unknown. If the checksum is different at the
+	// next modification, a vbucket may have got a new creation event in between.
 	Branches uint32 `json:"branches,omitempty"`
 }
 
+// origin is an own limit that a collection's creation event may carry.
 type origin struct {
+	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest of the other limits that the collection has had since.
+	// Highest is the highest effective limit that the collection may have had under other own
+	// limits since this origin, or 0 if there were none. It only covers limits that have been
+	// replaced, so it leaves out the current limit. It never decreases. If it is above the origin's
+	// limit, the collection must not return to that limit.
 	Highest int64 `json:"highest,omitempty"`
 }
 
-// maxOrigins bounds a collection's history. The first origin and the latest ones are kept.
+// maxOrigins is how many origins are kept for a collection. Beyond that number, the second oldest
+// origin is dropped, so that the first origin and the latest ones remain.
 const maxOrigins = 16
 
-// Unknown returns the history to assume if none was recorded. raised means that some limit has been
-// raised at some time.
+// Unknown returns the history to assume for a bucket whose history was never recorded. The argument
+// l has the bucket's current limits, and the argument raised says whether any of its limits has
+// ever been raised.
+//
+// If a limit has been raised, every collection counts as having a pending raise. Otherwise only the
+// collections with an own limit count as having a pending modification.
 func Unknown(l Limits, raised bool) History {
 	h := History{}
 	for id := range l.exists {
@@ -42,9 +68,10 @@ func Unknown(l Limits, raised bool) History {
 	return h
 }
 
-// AfterRestore returns the history to assume if h and l are from an older copy of the store. Each
-// collection may have been raised since, so its limit in l may be an origin, and some copies may
-// still lack the raise.
+// AfterRestore returns the history to assume if h and l come from an older copy of the store, such
+// as a restored backup. The limit of any collection may have been raised since that copy was made.
+// So every collection counts as having a pending raise, and its own limit in l is recorded as an
+// origin.
 func (h History) AfterRestore(l Limits) History {
 	after := History{}
 	for id := range l.exists {
@@ -58,12 +85,19 @@ func (h History) AfterRestore(l Limits) History {
 	return after
 }
 
-// ceiling returns the highest effective limit that an own limit can stand for, whatever the
-// bucket's.
+// ceiling takes a collection's own limit, and returns the highest effective limit that the
+// collection could have with it. That is the own limit itself, or [Unlimited] if the collection is
+// exempt from limits. It is also Unlimited if the collection inherits the bucket's limit, since the
+// bucket might have none.
 func ceiling(own int64) int64 { return Limits{}.resolve(own) }
 
-// Check refuses an edit after which new copies would shorten the lives of documents, or of more
-// documents than before.
+// Check returns an error if an edit would make new copies expire documents too early. The argument
+// now has the limits before the edit, and the argument next has the limits after it. Check enforces
+// rules 3 and 4 of the package documentation.
+//
+// If the default collection already has a higher limit than the bucket, Check only refuses the
+// edits that could make that worse: those that lower the bucket's limit or modify the default
+// collection, and still leave the default collection with the higher limit.
 func (h History) Check(now, next Limits) error {
 	modified := now.Modified(next)
 	if next.ShortenNewCopies() && (next.resolve(inherited) < now.resolve(inherited) || slices.Contains(modified, defaultCollection)) {
@@ -81,6 +115,8 @@ func (h History) Check(now, next Limits) error {
 	return nil
 }
 
+// unusedAbove returns the lowest value above limit that is not an origin, and so is safe to suggest
+// to the operator.
 func (p past) unusedAbove(limit int64) int64 {
 	for {
 		limit++
@@ -90,9 +126,14 @@ func (p past) unusedAbove(limit int64) int64 {
 	}
 }
 
-// MustWait reports whether all copies must have the earlier modifications on disk before next takes
-// effect: because it would replace a raise in their streams, or because they would apply the
-// bucket's new limit in place of a collection's higher one.
+// MustWait reports whether an edit has to wait until all copies have the earlier modifications on
+// disk. The arguments are as for [History.Check]. There are two reasons to wait:
+//
+//   - The edit modifies a collection that has a pending raise. The new modification would replace
+//     the raise in the streams, so a copy that lags would never apply the raise.
+//   - The edit lowers the bucket's limit below the effective limit of a collection that has a
+//     pending modification. A copy that lacks the modification may still let the collection inherit
+//     the bucket's limit, and would apply the new, lower one.
 func (h History) MustWait(now, next Limits) bool {
 	bucket := next.resolve(inherited)
 	for id, p := range h {
@@ -103,8 +144,12 @@ func (h History) MustWait(now, next Limits) bool {
 	return slices.ContainsFunc(now.Modified(next), func(id uint32) bool { return h[id].Raised })
 }
 
-// After returns the history to store before an edit is made. It is also valid if the edit fails.
-// branches is a checksum that changes whenever a vbucket begins anew, or 0 if that is unknown.
+// After returns the history that results from an edit, which is described by the first two
+// arguments as for [History.Check]. The caller stores the result before making the edit. The result
+// is also valid if the edit then fails, because it only records what may have happened.
+//
+// The argument branches is a checksum of the vbuckets' histories. It must change whenever a vbucket
+// is flushed or recreated. Pass 0 if it is unknown.
 func (h History) After(now, next Limits, branches uint32) History {
 	after := History{}
 	for id, p := range h {
@@ -124,7 +169,13 @@ func (h History) After(now, next Limits, branches uint32) History {
 	return after
 }
 
-// leave records the limit that the collection has had since its last modification.
+// leave records that a modification is replacing the collection's own limit, which is passed as
+// own. The argument branches is as for [History.After].
+//
+// The replaced limit becomes an origin if a creation event may have been written while it was in
+// force. That is so at the collection's first modification, and whenever the checksum has changed
+// since the last modification or is unknown. The replaced limit also counts towards the field
+// Highest of all other origins.
 func (p *past) leave(own int64, branches uint32) {
 	isNewOrigin := branches == 0 || branches != p.Branches
 	p.Branches = branches
@@ -144,7 +195,8 @@ func (p *past) leave(own int64, branches uint32) {
 	}
 }
 
-// IsPending reports whether some copy may lack a modification.
+// IsPending reports whether any collection has a modification that some copy may not have on disk
+// yet.
 func (h History) IsPending() bool {
 	for _, p := range h {
 		if p.Pending {
@@ -154,7 +206,9 @@ func (h History) IsPending() bool {
 	return false
 }
 
-// Confirmed returns the history once all copies have all modifications on disk.
+// Confirmed returns the history to store once all copies are known to have all modifications on
+// disk. Nothing is pending in the result. The origins remain, because the creation events still
+// carry them.
 func (h History) Confirmed() History {
 	confirmed := History{}
 	for id, p := range h {

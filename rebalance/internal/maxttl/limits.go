@@ -16,22 +16,31 @@ import (
 const (
 	// Unlimited is the effective limit of a collection whose documents may live for ever.
 	Unlimited int64 = math.MaxInt64
-	// inherited is the own limit of a collection that has the bucket's.
+	// inherited takes the place of the own limit for a collection that has none, and so uses the
+	// bucket's limit.
 	inherited = -1
 
+	// defaultCollection is the ID of the default collection.
 	defaultCollection = 0
 )
 
-// Limits are the maximum TTLs of a bucket, in seconds; 0 means no limit. Their JSON is stored.
+// Limits are the maximum TTLs of a bucket and of its collections, in seconds. They are stored as
+// JSON.
 type Limits struct {
+	// Bucket is the bucket's limit, or 0 if the bucket has none.
 	Bucket int64 `json:"bucket,omitempty"`
-	// Collections override the bucket's limit, by collection ID.
+	// Collections has the own limits of collections, by collection ID. An own limit overrides the
+	// bucket's limit, and the value 0 exempts the collection from any limit. A collection without
+	// an entry inherits the bucket's limit.
 	Collections map[uint32]int64 `json:"collections,omitempty"`
-	// exists has all collections, or is nil if they aren't known.
+	// exists is the set of the IDs of all the bucket's collections. Only [Parse] fills it, and it
+	// is not stored. If it is nil, the collections are unknown, and [Limits.has] assumes that every
+	// ID exists.
 	exists map[uint32]bool
 }
 
-// Parse returns the limits of a bucket with this collections manifest, which may be empty.
+// Parse returns the limits of a bucket, given the bucket's own maximum TTL and its collections
+// manifest as JSON. An empty manifest means that the bucket only has the default collection.
 func Parse(bucket time.Duration, manifest []byte) (Limits, error) {
 	l := Limits{}.WithBucket(bucket)
 	if len(manifest) == 0 {
@@ -65,7 +74,8 @@ func Parse(bucket time.Duration, manifest []byte) (Limits, error) {
 	return l, nil
 }
 
-// WithBucket returns the limits that the same collections have under another limit of the bucket.
+// WithBucket returns a copy of l in which the bucket has the given limit. The collections keep
+// their own limits.
 func (l Limits) WithBucket(limit time.Duration) Limits {
 	l.Bucket = int64(limit / time.Second)
 	return l
@@ -90,8 +100,8 @@ func (l Limits) resolve(own int64) int64 {
 
 func (l Limits) has(collection uint32) bool { return l.exists == nil || l.exists[collection] }
 
-// Modified returns the collections that exist in both l and next, with different limits of their
-// own.
+// Modified returns the IDs of the collections whose own limit differs between l and next, sorted.
+// It leaves out collections that exist in only one of the two.
 func (l Limits) Modified(next Limits) []uint32 {
 	ids := slices.AppendSeq(slices.Collect(maps.Keys(l.Collections)), maps.Keys(next.Collections))
 	ids = slices.DeleteFunc(ids, func(id uint32) bool { return !l.has(id) || !next.has(id) || l.own(id) == next.own(id) })
@@ -99,14 +109,17 @@ func (l Limits) Modified(next Limits) []uint32 {
 	return slices.Compact(ids)
 }
 
-// Exceed reports whether l lets any document live longer than the earlier limits did.
+// Exceed reports whether going from the limits in the argument earlier to those in l is a raise:
+// whether l lets the documents of the bucket, or of any collection, live longer.
 func (l Limits) Exceed(earlier Limits) bool {
 	isRaised := func(id uint32) bool { return l.Effective(id) > earlier.Effective(id) }
 	return l.resolve(inherited) > earlier.resolve(inherited) || slices.ContainsFunc(earlier.Modified(l), isRaised)
 }
 
-// ExceedCopy reports whether a rebuilt copy would let any document live longer than the copy with
-// these statistics, of the group collections-details, does.
+// ExceedCopy reports whether an existing copy of the vbucket vb applies a lower limit to some
+// collection than a newly built copy would. The existing copy has then missed a raise, and should
+// be rebuilt rather than reused. The argument stats has the existing copy's statistics of the group
+// collections-details.
 func (l Limits) ExceedCopy(vb uint16, stats map[string]string) bool {
 	for id := range l.exists {
 		prefix := fmt.Sprintf("vb_%d:%#x:", vb, id)
@@ -121,7 +134,9 @@ func (l Limits) ExceedCopy(vb uint16, stats map[string]string) bool {
 	return false
 }
 
-// inNewCopy returns the lowest limit that a copy applies while it is built.
+// inNewCopy returns the lowest limit that a new copy applies to a collection while the copy is
+// being built. For the default collection, the copy applies the bucket's limit until the
+// collection's own limit arrives in the stream.
 func (l Limits) inNewCopy(collection uint32) int64 {
 	if collection == defaultCollection {
 		return min(l.Effective(collection), l.resolve(inherited))
@@ -129,18 +144,22 @@ func (l Limits) inNewCopy(collection uint32) int64 {
 	return l.Effective(collection)
 }
 
-// ShortenNewCopies reports whether the default collection outlives the bucket's limit.
+// ShortenNewCopies reports whether new copies would expire documents too early under these limits.
+// That is so if the default collection has a higher limit than the bucket, because a new copy
+// starts by applying the bucket's limit to the default collection.
 func (l Limits) ShortenNewCopies() bool {
 	return l.inNewCopy(defaultCollection) < l.Effective(defaultCollection)
 }
 
-// ShortenedCopiesWarning describes [Limits.ShortenNewCopies], with advice.
+// ShortenedCopiesWarning returns the warning for a bucket for which [Limits.ShortenNewCopies] is
+// true. It includes advice on what to do.
 func ShortenedCopiesWarning(bucket string) string {
 	return fmt.Sprint("the default collection outlives the bucket's max_ttl, but new copies apply max_ttl to its older documents, "+
 		"which then expire early. ", advice.LimitOtherCollections(bucket))
 }
 
-// RaisedWarning says what raising a limit cannot undo.
+// RaisedWarning returns the warning for a bucket in which a limit was raised at the given time. It
+// tells the operator that existing documents still expire by the old limit.
 func RaisedWarning(raised time.Time) string {
 	return fmt.Sprintf("a maximum TTL was raised or removed at %s. Documents that were written or copied before then still expire "+
 		"by the old limit, even those older than that limit, and some only after a failover. Touch or rewrite them to keep them",
