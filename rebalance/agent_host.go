@@ -68,10 +68,12 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	return a, nil
 }
 
-// Reconfigure applies a changed configuration while the agent is open. New credentials,
-// certificates, Mechanisms and AllowPlainAuth apply to new connections. A configuration that
-// [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect only
-// with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Dial and
+// Reconfigure applies a changed configuration while the agent is open. If [OpenAgent] would refuse
+// the configuration, Reconfigure changes nothing.
+//
+// New credentials and certificates, and the fields Mechanisms and AllowPlainAuth, apply to new
+// connections. The result restart lists the changed fields that only take effect with the next
+// [OpenAgent]. The fields Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Dial and
 // LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
@@ -93,28 +95,39 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	}
 }
 
-// HandOver announces a clean stop of the engine, and waits while the leader moves the node's
-// actives away; see [AutoFailoverSettings].HandOver. Afterwards stop the engine, whatever the
-// result, and then close the agent. An error says why the node hasn't left all its buckets.
+// HandOver tells the leading manager that the node's engine is about to be stopped. It then waits
+// while the leader moves the node's actives to other nodes and fails the node over, so that the
+// stop doesn't take any vbucket offline. This needs [AutoFailoverSettings].HandOver.
 //
-// Nodes take turns, and HandOver waits for this node's turn. It returns by the deadline of ctx, by
-// default in 1 min; no move starts in the last 8 s. Unless a leader has told it to wait, it also
-// returns after 10 s without an answer. Calls that overlap share a handover.
+// When HandOver has returned, stop the engine, whatever the result, and then close the agent. An
+// error says why the node has not been taken out of all its buckets.
 //
-// The node returns by itself when its engine has restarted, or if the engine still runs 1 min
-// later. A call that fails before anything has moved gives up its turn, and doesn't delay a
-// failover. If [AgentConfig].EngineFolder is set, it must be writable.
+// If several nodes want to stop, they hand over one at a time, and HandOver waits for this node's
+// turn. It returns by the deadline of ctx, or within 1 min if ctx has no deadline. No move starts
+// in the last 8 s before the deadline. HandOver also gives up after 10 s without an answer from a
+// leader, unless a leader has told it to wait. Calls that overlap share one handover.
+//
+// The manager adds the node back automatically when its engine has restarted. If the engine is
+// still running 1 min after the call, the manager assumes that the stop was called off, and adds
+// the node back too. If a call fails before anything has moved, the node gives up its turn, and the
+// call doesn't delay an automatic failover of the node.
+//
+// If [AgentConfig].EngineFolder is set, that folder must be writable, because the request is passed
+// on through files in it.
 func (a *Agent) HandOver(ctx context.Context) error { return a.HandOverWith(ctx, HandOverOptions{}) }
 
 // HandOverOptions are the options of [Agent.HandOverWith].
 type HandOverOptions struct {
-	// AskPermission means that the caller only stops the engine if there is no error.
+	// AskPermission turns the call into a request for permission to stop. The caller promises to
+	// stop the engine only if the call returns no error.
 	//
-	// The call then waits until the cluster has settled, and no other machine has a problem with
-	// its node, disk, agent, manager or member of etcd. Meanwhile it moves and delays nothing. It
-	// only succeeds once the other nodes have all of this node's writes on disk. If a problem
-	// arises during the handover, the call fails. The node then gets its actives back, but not
-	// before all other nodes of their bucket are up.
+	// The call then waits until the cluster is [Settled], and no other machine has a problem with
+	// its node, disk, agent, manager or member of etcd. While it waits, it moves no vbuckets and
+	// delays no other work. It only succeeds once the other nodes have all of this node's writes on
+	// disk.
+	//
+	// If a problem arises during the handover, the call fails. The node then gets its actives back,
+	// but only once all other nodes of the bucket are up.
 	//
 	// A leader older than 1.1 ignores this option.
 	AskPermission bool
@@ -141,8 +154,9 @@ func (a *Agent) HandOverWith(ctx context.Context, options HandOverOptions) error
 
 // Close stops the replications into the node, and all other work of the agent. The node itself is
 // not changed. Close returns when everything has stopped, or when ctx is done. If the engine's
-// service has been stopped, Close first waits up to 10 s for a manager to learn of that stop. After
-// Close, methods fail with [ErrClosed], and a second Close does nothing.
+// service has been stopped, Close first waits up to 10 s for a manager to learn of that, so that
+// the manager can tell the clean stop from a crash. After Close, methods fail with [ErrClosed], and
+// a second Close does nothing.
 func (a *Agent) Close(ctx context.Context) error {
 	a.closing.Store(true)
 	return a.host.Close(ctx)

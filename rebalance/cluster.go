@@ -52,9 +52,10 @@ import (
 // change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no
 // error keep working.
 //
-// If a write to the store fails or its context ends, the manager undoes that write before it stores
-// anything else. The next manager can only see such a write if this manager stops before the store
-// has accepted the undo.
+// A write to the store may take effect although it returns an error, for example if its context
+// ends during the commit. The manager undoes such a write before it stores anything else, so that a
+// failed write has no effect. The only exception is a manager that stops before the store has
+// accepted the undo: the next manager may then see the failed write.
 type Cluster struct {
 	root  *actors.PID
 	calls *calls
@@ -126,11 +127,14 @@ type Cluster struct {
 // and the janitor repairs any differences from their maps. Open does not wait for the repairs, or
 // for any node.
 //
-// If [Config].Name is set, Open fails with [ErrForeignStore] if the store's cluster matches neither
-// that name nor any address in [Config].Nodes.
+// Open guards against being given another cluster's store. If both [Config].Name and [Config].Nodes
+// are set, it fails with [ErrForeignStore] unless the cluster in the store has that name, or has a
+// node at one of those nodes' addresses.
 //
-// If Nodes gives a member a new address, Open probes the old address for a few seconds at most, and
-// fails with an *[AnotherEngineError] if the member's engine still answers there.
+// Open also guards against an outdated configuration. If [Config].Nodes gives a member a new
+// address, Open probes the old address for a few seconds at most. It fails with an
+// *[AnotherEngineError] if the member's engine still answers at the old address, unless both
+// addresses lead to the same engine.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
 	given := config.Limits
 	config, err := settings.Check(config)
@@ -209,9 +213,10 @@ func (c *Cluster) handleNodeReturn(node string) {
 	c.router.Returned(node)
 }
 
-// tree returns the supervision tree. Its first part holds a subtree for each bucket on each node,
-// and its second part the processes that control those subtrees. If the first part fails, the
-// second restarts too, and reads from the store which subtrees should exist.
+// tree returns the supervision tree, which has two parts. The first part holds a subtree for each
+// bucket on each node. The second part holds the processes that control those subtrees. If the
+// first part fails, the second part restarts too, and reads from the store which subtrees should
+// exist.
 func (c *Cluster) tree() supervisor.Spec {
 	worker := func(id string, start func() actors.Process) supervisor.ChildSpec {
 		return supervisor.Worker(id, start, actors.WithName(id), actors.WithKind(id))
@@ -325,7 +330,7 @@ func (c *Cluster) whileRunning(ctx context.Context, work func(context.Context)) 
 	})
 }
 
-// registerMetrics registers the metrics.
+// registerMetrics registers the cluster's metrics with [Config].Metrics, if that is set.
 func (c *Cluster) registerMetrics(ctx context.Context) error {
 	registerer := c.config.Metrics
 	if registerer == nil {
@@ -370,13 +375,15 @@ func (c *Cluster) closeStore() error {
 
 // ResumesRebalances reports whether the next manager that opens the store would resume a running
 // rebalance if this manager were closed or lost. This is the case if every active node has an
-// agent. In the report of the resumed rebalance, RetryOf names the original one.
+// agent. In the report of the resumed rebalance, the field RetryOf has the ID of the original
+// rebalance.
 func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and
 // with them the replications. It returns when every process and goroutine has ended, or when ctx is
 // done. The nodes stay as they are, and the next Open on the same store continues from there. Close
-// does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
+// does not wait for subscribers of Proto.Actor's EventStream, so it is safe for a subscriber to
+// call Close.
 //
 // A move that is interrupted during its takeover may leave its vbucket unavailable until the next
 // Open. If the cluster won't be reopened soon, call [Run.Stop] on [Cluster.CurrentRun] first.
@@ -420,8 +427,8 @@ func (c *Cluster) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
 // To tell which are failed over, use [Cluster.Members]; for their health, [Cluster.NodeStatuses].
 func (c *Cluster) Nodes() []Node { return c.members.All() }
 
-// ManagementAddr returns the host:port that clients are given for [Management], empty if it is
-// disabled.
+// ManagementAddr returns the host:port of the management port, as it is advertised to clients: see
+// [Management]. The result is empty if that port is disabled.
 func (c *Cluster) ManagementAddr() string { return c.publisher.Management }
 
 // ActorSystem returns [Config].ActorSystem. If none was configured, the first call creates one, and
@@ -441,9 +448,10 @@ func (c *Cluster) announce(instance string, e dcp.Event) {
 	}
 }
 
-// Events returns the bus for the events of the cluster. A subscriber only receives new events,
-// whose values are shared with other subscribers. To read earlier events too, use
-// [Cluster.FollowEventLog].
+// Events returns the bus on which the cluster publishes its events. A subscriber only receives the
+// events that are published after it has subscribed. To read earlier events too, use
+// [Cluster.FollowEventLog]. All subscribers receive the same values, so they must not modify the
+// slices and maps in an event.
 func (c *Cluster) Events() *actors.Bus[Event] { return c.subscribers }
 
 // ReplicationEvents returns the bus for the events of all replications.
@@ -463,10 +471,16 @@ func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node {
 	return c.router.Remote.Trees(ctx)
 }
 
-// Done is closed when the cluster is no longer managed: after [Cluster.Close], because processes
-// failed more often than their supervisors allow, or because another manager leads or should lead
-// (see [store.Shared]). By then the replications have ended too, and the Cluster can no longer be
-// used.
+// Done returns a channel that is closed when this manager has stopped managing the cluster. That
+// happens:
+//
+//   - after [Cluster.Close];
+//   - if processes fail more often than their supervisors allow;
+//   - if another manager has become the leader;
+//   - if this manager steps down so that a standby can lead: see [store.Shared].
+//
+// By then the replications in this process have ended too, and the Cluster can no longer be used.
+// [Cluster.Err] says why it has stopped.
 func (c *Cluster) Done() <-chan struct{} { return c.root.Done() }
 
 // Err returns the error that stopped the manager. It is nil while the manager runs, and after

@@ -22,13 +22,17 @@ import (
 // *[NotActiveError] if a member is failed over meanwhile, and with [ErrExists] if the bucket
 // exists.
 //
-// If a member already has documents in a standalone bucket of this name, the cluster takes over
-// that bucket, and the next rebalance builds the replicas. The number of vbuckets has to be the
-// same, or the error is a *[BucketSizeError]. If there are several such members, the error is a
-// *[SeparateBucketsError].
+// A member may already have a standalone bucket of this name, which it has served without a
+// manager. If that bucket has documents, the cluster takes it over with those documents, and the
+// next rebalance builds the replicas. The standalone bucket must have the number of vbuckets that
+// config asks for, or the error is a *[BucketSizeError]. If several members have such a bucket,
+// their documents can't be merged, and the error is a *[SeparateBucketsError].
 //
-// An ephemeral or Magma bucket is refused while a standby manager's release is too old for it.
-// [Cluster.BucketLimits] says what the new bucket can't do.
+// An ephemeral or Magma bucket is refused while a standby manager runs a release that is too old
+// for such buckets, because that standby could no longer open the store.
+//
+// Once the bucket exists, [Cluster.BucketLimits] lists the restrictions that follow from its
+// settings.
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if err := c.checkStandbys(ctx, config); err != nil {
@@ -38,23 +42,29 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	})
 }
 
-// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next
-// rebalance builds missing replicas and deletes surplus ones; until then [MapSummary].Short counts
-// the vbuckets that lack replicas. A lower quota takes effect as soon as the node has freed the
-// memory. EditBucket fails with an error that wraps store.ErrNotFound if there is no such bucket.
+// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. If you
+// change the number of replicas, the next rebalance builds the missing replicas or deletes the
+// surplus ones. Until then, [MapSummary].Short counts the vbuckets that lack replicas. A lower
+// quota takes effect as soon as the node has freed the memory. EditBucket fails with an error that
+// wraps store.ErrNotFound if there is no such bucket.
 //
-// Setting or lowering the maximum TTL of a bucket with documents needs
-// [cluster.BucketEdit.Confirm], or the error wraps [ErrExpiryNotConfirmed]. Raising or removing it
-// fails unless all servers get the new value. Until a call succeeds, the old one may still apply.
+// Setting or lowering the maximum TTL can make existing documents expire. So if the bucket has
+// documents, such an edit needs [cluster.BucketEdit.Confirm], or the error wraps
+// [ErrExpiryNotConfirmed].
+//
+// Raising or removing the maximum TTL only succeeds if all the bucket's nodes get the new value. If
+// the call fails, new documents may still expire by the old maximum TTL, so repeat the call until
+// it succeeds.
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.EditBucket(ctx, bucket, deep.Copy(edit))
 	})
 }
 
-// CheckBucketEdit validates an edit for [Cluster.EditBucket], and changes nothing. The result's
-// Limits say what the edit would cost: writes that fail, documents that expire, or a format of the
-// store that older releases can't read. It doesn't check whether the servers can take the edit now.
+// CheckBucketEdit validates an edit for [Cluster.EditBucket], and changes nothing. The field Limits
+// of the result lists the drawbacks that the edit would have: writes that would fail, documents
+// that would expire, or a format of the store that older releases can't read. CheckBucketEdit
+// doesn't check whether the bucket's nodes could accept the edit right now.
 func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.CheckBucketEdit(ctx, bucket, deep.Copy(edit))
@@ -62,15 +72,20 @@ func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit Bucke
 }
 
 // BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. It
-// also warns if the quotas don't fit a machine. The list is usually empty. No node is queried.
+// also warns if the buckets' memory quotas are too large for a machine. The list is usually empty.
+// No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.control.BucketLimits(ctx, bucket) })
 }
 
 // AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
-// returns them. Call it once you have dealt with them. It changes no data, and later losses are
-// reported as usual. But automatic returns and [Cluster.Reconcile] may then save and delete
-// diverged copies that have the lost writes: to serve those, call [Cluster.PromoteKept] first.
+// returns them. Call it once you have dealt with those losses. It changes no data, and later losses
+// are reported as usual.
+//
+// A diverged copy may still have the writes that were reported as lost. While the loss is reported,
+// the manager doesn't delete such a copy by itself. Once the loss is acknowledged, the automatic
+// return of the copy's node or [Cluster.Reconcile] may save the copy's changes and then delete it.
+// If you want clients to get those writes back, call [Cluster.PromoteKept] first.
 func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]PossibleLoss, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]PossibleLoss, error) {
 		doc, err := c.buckets.Get(ctx, bucket)
@@ -100,9 +115,10 @@ type erasing struct{ confirmed bool }
 // [DiscardDocuments] nothing is done, and the error is a *[DocumentsLostError].
 //
 // Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer
-// are listed in the result; their documents are deleted when they return. A node that is only cut
-// off serves clients until then: see [BucketChange].Serving. Like [Cluster.RemoveNode], FlushBucket
-// fails while another operation is running.
+// are listed in the result; their documents are deleted when they return. A node that is still
+// running, but is cut off from the manager, keeps serving clients until the manager reaches it: see
+// [BucketChange].Serving. Like [Cluster.RemoveNode], FlushBucket fails while another operation is
+// running.
 func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, false, options)
 }
@@ -138,8 +154,9 @@ type AdoptOption func(*adoption)
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
 // AdoptAfterDisaster declares that the nodes in [AdoptWithout] may have kept running the cluster
-// after the store was last written. No replica counts as in sync until it has caught up again, and
-// all vbuckets are reported as a [PossibleLoss].
+// after the store was last written, so that the remaining nodes may lack writes that were
+// acknowledged there. The manager then counts no replica as in sync until it has caught up again,
+// and reports a [PossibleLoss] for all vbuckets.
 func AdoptAfterDisaster() AdoptOption { return func(a *adoption) { a.disaster = true } }
 
 // adoption holds the settings from a call's [AdoptOption] arguments.
@@ -148,10 +165,13 @@ type adoption struct {
 	disaster bool
 }
 
-// Adopt replaces a bucket's entry in the store with the newest map that its nodes hand out, for use
-// when the store is outdated or lost. All members have to answer, except those in [AdoptWithout].
-// The members' KV engines then belong to this cluster, and any other manager stops using them as
-// soon as it notices. Like [Cluster.RemoveNode], Adopt fails while another operation is running.
+// Adopt replaces a bucket's entry in the store with the newest map that the bucket's nodes hand out
+// to clients. Use it when the store is outdated or has been lost. Any member could have the newest
+// map, so all members have to answer, except those in [AdoptWithout].
+//
+// Adopt also marks the members' KV engines as belonging to this cluster. Any other manager stops
+// using those engines as soon as it notices the mark. Like [Cluster.RemoveNode], Adopt fails while
+// another operation is running.
 func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOption) error {
 	var a adoption
 	for _, option := range options {
@@ -197,8 +217,10 @@ func (c *Cluster) recordBackup(ctx context.Context, bucket string, attempt clust
 	return err
 }
 
-// SetRestoring sets [Status].Restoring to mark, which expires after a week. A zero mark
-// clears the field.
+// SetRestoring records that the restore of a whole cluster from a backup is unfinished, so that the
+// status warns of missing documents and the restore can be repeated. The argument mark appears in
+// [Status].Restoring for up to a week. Pass the zero value to clear the record once the restore is
+// complete.
 func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
 	const maxUUID, maxPath = 64, 4096
 	if len(mark.Folder) > maxPath {

@@ -91,9 +91,9 @@ func (c *Cluster) do(ctx context.Context, call func(context.Context) error) erro
 	return c.closedError(call(ctx))
 }
 
-// change is like [Cluster.do], for a call that skips its write if the requested state is already in
-// effect. That is only safe if the store has the same state, so change first settles the outcome of
-// any failed writes.
+// change is like [Cluster.do], for a call that skips its write to the store if the requested state
+// is already in effect. Skipping the write is only safe if the store really has that state. So
+// change first settles any earlier write whose outcome is unknown.
 func (c *Cluster) change(ctx context.Context, call func(context.Context) error) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if err := c.store.Settle(ctx); err != nil {

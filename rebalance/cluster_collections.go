@@ -36,23 +36,30 @@ func scopesOf(m collections.Manifest) (all []Scope) {
 	return all
 }
 
-// CreateCollection creates a collection in an existing scope, or a scope if the name has no dot. A
-// name that is invalid or taken fails with [ErrInvalidSetting], and a taken one also with
-// [ErrExists]. Here and in the calls below, the error wraps store.ErrNotFound if a bucket, scope or
-// collection is missing. Since 1.1.
+// CreateCollection creates a collection in an existing scope if the name has the form
+// SCOPE.COLLECTION, and creates a scope if the name has no dot. It fails with [ErrInvalidSetting]
+// if the name is invalid. If the name is taken, the error matches both [ErrExists] and
+// ErrInvalidSetting. If the bucket or the scope doesn't exist, the error wraps store.ErrNotFound.
+// Since 1.1.
 func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.Create(collection.Name, collection.MaxTTL) })
 }
 
-// EditCollection sets the maximum TTL of a collection. It fails with [ErrInvalidSetting] if new
-// copies would apply that limit to older documents. Since 1.1.
+// EditCollection sets the maximum TTL of a collection. It fails with [ErrInvalidSetting] if copies
+// that are built later would expire documents too early. For example, a collection can't return to
+// its original maximum TTL after it has had a higher one. If the bucket or the collection doesn't
+// exist, the error wraps store.ErrNotFound. Since 1.1.
 func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.SetMaxTTL(collection.Name, collection.MaxTTL) })
 }
 
 // DeleteCollection deletes a collection, or a whole scope if the name has no dot. Without
-// [DiscardDocuments] it fails with [ErrDeletionNotConfirmed]. If the status reports a conflict,
-// NAME@ID deletes only the version with that hexadecimal ID. Since 1.1.
+// [DiscardDocuments] it fails with [ErrDeletionNotConfirmed]. If the bucket, scope or collection
+// doesn't exist, the error wraps store.ErrNotFound. Since 1.1.
+//
+// The status may report a conflict, in which nodes have different versions of a collection. To
+// delete only one version, pass the name as NAME@ID, where ID is that version's collection ID in
+// hexadecimal.
 func (c *Cluster) DeleteCollection(ctx context.Context, bucket, name string, options ...EraseOption) (CollectionChange, error) {
 	var veto error
 	if !isConfirmed(options) {

@@ -7,9 +7,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// RollbackWarning says which releases can no longer open the store, because this manager has raised
-// its format, or returns "". The first use of a feature can do that, such as an ephemeral bucket or
-// automatic failover. The text changes each time, and is also logged.
+// RollbackWarning returns a warning if this manager has raised the format of the store, so that you
+// can no longer roll back to some older releases. The warning says which releases. The result is ""
+// if this manager has not done that.
+//
+// The format is raised by the first use of certain features, such as an ephemeral bucket or
+// automatic failover. Each time that locks out more releases, the warning is replaced, and the new
+// warning is logged.
 func (c *Cluster) RollbackWarning() string {
 	if warning := c.rollbackWarning.Load(); warning != nil {
 		return *warning

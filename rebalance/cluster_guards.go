@@ -16,9 +16,9 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// When a member's address changes, the engine at the former address is demoted. A configuration
-// that is outdated, or meant for another cluster, could therefore take a working cluster offline.
-// This file checks a configuration before it is stored.
+// When a member's address changes, the manager demotes the engine at the former address, so that it
+// stops serving clients. A configuration that is outdated, or meant for another cluster, could
+// therefore take a working cluster offline. This file checks a configuration before it is stored.
 
 // openStore opens the buckets in config.Store, and fails if the configuration and the store don't
 // belong together. With NodesOnlySeed, it clears config.Nodes unless the store is new.
@@ -41,20 +41,23 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	return documents, checkNewAddresses(ctx, *config, documents)
 }
 
-// owner has the evidence that the store is the caller's own. [Open] can't insist on it, because a
-// standby's nodes may all have been replaced.
+// owner tracks whether the store is proved to belong to the caller's cluster. [Cluster.Reconcile]
+// takes no step without that proof. [Open] can't insist on the proof, because all the nodes in a
+// standby's configuration may have been replaced by the time that it leads.
 type owner struct {
 	isProved   bool
 	configured []Node
-	// refused is the last list of wanted nodes of which none had the store's data. Looking for it
-	// creates buckets, so that list isn't checked again before retry.
+	// refused is the last list of wanted nodes in which no node turned out to have the store's
+	// data. Looking for the data creates buckets on those nodes, so the same list isn't checked
+	// again before the time in the field retry.
 	refused []Node
 	retry   time.Time
 }
 
 const ownerRetryInterval = 30 * time.Second
 
-// ownerOf must be called before the configuration is stored.
+// ownerOf checks whether the configured name proves that the store is the caller's. It must be
+// called before the configuration is stored, because the stored name would then always match.
 func ownerOf(ctx context.Context, config Config) (owner, error) {
 	err := nodes.CheckOwner(ctx, config.Store, config.Name, nil)
 	if errors.Is(err, ErrForeignStore) {
@@ -92,8 +95,9 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 	return result, nil
 }
 
-// hasMemberAt reports whether a member has the address of one of the given nodes. A member doesn't
-// count if it is unused and may just have been added by [Open].
+// hasMemberAt reports whether a member has the address of one of the given nodes. It ignores
+// members that no bucket uses and that come from the configuration. [Open] may just have added
+// those members, so their addresses prove nothing.
 func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {

@@ -7,21 +7,30 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// KeepCopy resolves differences that [Cluster.VerifyReplicas] or the background comparison has
-// found. It starts a rebalance that makes the chosen copies active, and returns without waiting.
-// The other copies of those vbuckets are then saved in full, where diverged changes are saved, and
-// are deleted and built again, one replica after another. With one replica, durable writes to these
-// vbuckets fail meanwhile. The report lists the bucket once for each stage.
+// KeepCopy resolves differences between copies that [Cluster.VerifyReplicas] or the background
+// comparison has found. You choose the node whose copies are right, and KeepCopy replaces the other
+// copies of those vbuckets. It starts a rebalance for that, and returns without waiting. The
+// rebalance takes several rounds of moves, and its report lists the bucket once for each round. It
+// does the following:
 //
-// The rebalance first reads each chosen copy in full. If one is unreadable, or a copy that may be
-// right has left its chain, the call or the rebalance fails with [ErrCopiesInDoubt], unless
-// choice.AllowLoss is set. Even then, an unreadable copy is refused if a good one is in sync. Of an
-// unreadable copy, only parts can be saved. [Status].Deleted says where to find the keys of the
-// documents that were given up. Finally, the vbuckets get any replicas that they lacked.
+//  1. It reads each chosen copy in full, to check that the copy is readable.
+//  2. It makes the chosen copies active.
+//  3. It saves the other copies in full, in the folder for diverged changes: see
+//     [Config].DivergedFolder. If a copy is unreadable, only parts of it can be saved.
+//  4. It deletes those copies and builds them again, one replica after another. If the bucket has
+//     one replica, durable writes to these vbuckets fail meanwhile.
+//  5. It builds any replicas that the vbuckets lacked before.
 //
-// KeepCopy fails with [ErrNotInSync], or if a node has no folder to save its copies to. Without
-// choice.Confirm, it then fails with [ErrChoiceNotConfirmed]. If the rebalance fails or is stopped,
-// replicas may be missing until the next one.
+// Keeping a copy may lose documents: if that copy is unreadable, or if another copy that may be the
+// right one has left the chain. Unless choice.AllowLoss is set, the call or the rebalance then
+// fails with [ErrCopiesInDoubt]. Even with AllowLoss, an unreadable copy is refused if a good copy
+// is in sync. [Status].Deleted says where to find the keys of the documents that were given up.
+//
+// KeepCopy fails with [ErrNotInSync] if a replica of these vbuckets has not caught up with its
+// active. It also fails if a node has no folder to save its copies to. If all checks pass but
+// choice.Confirm is not set, KeepCopy fails with [ErrChoiceNotConfirmed], and the error says what
+// would happen. If the rebalance fails or is stopped, replicas may be missing until the next
+// rebalance.
 func (c *Cluster) KeepCopy(ctx context.Context, bucket string, choice CopyChoice) (*Run, error) {
 	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.KeepCopy(ctx, bucket, deep.Copy(choice), c.comparer.VerifyReplicas)

@@ -24,11 +24,12 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 // AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a
 // node again changes nothing; to bring back a failed-over node, use [Cluster.AddBack].
 //
-// AddNode refuses names with blanks, and with [ErrExists] names that are in use with other
-// settings. It also refuses a KV engine that is already a member under another name, with a
-// *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A node
-// that does not answer is added anyway. If its engine later turns out to be a member already, or to
-// belong to another cluster, the node is not used.
+// AddNode refuses a name that contains blanks. It fails with [ErrExists] if a member has the same
+// name but other settings. It fails with a *[SameEngineError] if the node's KV engine is already a
+// member under another name, and with a *[NodeTakenError] if the engine belongs to another cluster.
+//
+// A node that does not answer is added anyway. If its engine later turns out to be a member
+// already, or to belong to another cluster, the node is not used.
 //
 // A node keeps any standalone buckets that it has served without a manager. If the cluster has a
 // bucket of the same name and both have documents, the node is refused with a
@@ -38,8 +39,9 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 }
 
 // RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a
-// *[NodeInUseError] while a bucket needs the node, with [ErrUnknownNode] if there is no such node,
-// and with [ErrRebalanceRunning] or a similar error while another operation is running.
+// *[NodeInUseError] while a bucket needs the node, with [ErrCopiesInDoubt] if the node may have the
+// only intact copy of a vbucket, with [ErrUnknownNode] if there is no such node, and with
+// [ErrRebalanceRunning] or a similar error while another operation is running.
 //
 // A node that is also in [Config.Nodes] comes back with the next [Open], unless
 // [Config].KeepRemoved is set. If one KV engine is a member under several names, all but one of the
@@ -51,11 +53,11 @@ func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 // AddBackOption is an option of [Cluster.AddBack].
 type AddBackOption func(*Member)
 
-// DiscardDiverged allows the next rebalance to delete copies on the node that have data which their
-// actives lack. That data consists of writes that were acknowledged but not replicated before the
-// failover. The writes are saved first if a folder is configured for them: see
-// [Config].DivergedFolder. Without this option, such a rebalance fails with *[DivergedCopies], and
-// the copies stay.
+// DiscardDiverged allows the next rebalance to delete the node's diverged copies. A diverged copy
+// has writes that its active lacks, because the node acknowledged them but had not replicated them
+// before the failover. Those writes are saved first if a folder is configured for them: see
+// [Config].DivergedFolder. Without this option, a rebalance that would delete diverged copies fails
+// with *[DivergedCopies], and the copies stay.
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
 // AddBack makes a failed-over node active again. The node serves no vbuckets until the next
@@ -82,17 +84,28 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 // nodes stay members, as [FailedOver]. Failover returns when the new maps are in force and the new
 // actives serve clients. A running rebalance is stopped first and ends as [Stopped].
 //
-// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error
-// is an *[UnsafeFailover] if the failover could lose data and the request does not allow that: some
-// vbuckets have no other copy, or none that is known to have every acknowledged change. It is a
-// *[FullNodesError] if the nodes still work and all nodes that could take over are full, and
-// [ErrNoNodesLeft] if no node would be left. The other refusals are [ErrUnknownNode] and
-// [ErrFailoverRunning]. If the failover is not refused, [FailoverReport].Err says what could not be
-// done. To complete the failover, repeat the request, with more nodes if necessary.
+// A failover can be refused as a whole. Then nothing is changed or stopped, there is no report, and
+// the error says why:
 //
-// A failover continues even if ctx ends. After a crash the next [Open] completes it. For nodes that
-// still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what
-// would happen.
+//   - *[UnsafeFailover]: the failover could lose data, and the request does not allow that. Some
+//     vbuckets have no other copy, or no other copy that is known to have every acknowledged
+//     change.
+//   - *[StillServing]: some of the nodes still serve clients and can't be told to stop, and the
+//     request does not allow a loss of data.
+//   - *[FullNodesError]: the nodes still work, and all nodes that could take over are full.
+//   - [ErrNoNodesLeft]: no node would be left.
+//   - [ErrUnknownNode]: the request names a node that is not a member.
+//   - [ErrFailoverRunning]: another failover has to end first.
+//
+// A failover is also refused while the manager won't change a bucket because its store may be
+// outdated, or if the failover would drop a collection that is in conflict.
+//
+// A failover that is not refused may still be incomplete. [FailoverReport].Err then says what could
+// not be done. To complete the failover, repeat the request, with more nodes if necessary.
+//
+// A failover continues even if ctx ends. After a crash the next [Open] completes it. If the nodes
+// still work, use [Cluster.GracefulFailover] instead, which loses nothing. [Cluster.CheckFailover]
+// only says what would happen.
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) { return c.control.Failover(ctx, deep.Copy(request)) })
 }
@@ -119,8 +132,10 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	return (*Run)(run), err
 }
 
-// CheckGracefulFailover is like [Cluster.CheckFailover], for [Cluster.GracefulFailover]. It also
-// fails during a rebalance, and with a *[NodeDownError] if a node that has a bucket is down.
+// CheckGracefulFailover returns the report of the failover that [Cluster.GracefulFailover] would
+// end with, and changes nothing. Like [Cluster.CheckFailover], it fails if that failover would be
+// refused as a whole. It also fails during a rebalance, and with a *[NodeDownError] if any node
+// that holds a bucket is down.
 func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*FailoverReport, error) {
 	return askInTurn(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
 		return c.control.CheckGracefulFailover(ctx, slices.Clone(nodes))
@@ -128,9 +143,10 @@ func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*F
 }
 
 // Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the
-// active. Clients lose the writes that only other copies have, but these copies are kept, unused,
-// until [DiscardDiverged] allows a rebalance to delete them. The next rebalance builds the
-// replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
+// active. Clients can then no longer see the writes that only the other copies have. Those copies
+// are kept, but not used, until [DiscardDiverged] allows a rebalance to delete them. The next
+// rebalance builds the replicas. Unlike a failover of the other nodes, this affects no other
+// vbuckets.
 //
 // Without such a conflict the error is a *[NoConflictError], and nothing changes. Like
 // [Cluster.RemoveNode], Promote fails while another operation is running. If the vbucket has an
@@ -161,16 +177,23 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 // add it back afterwards. Like [Cluster.RemoveNode], a change of address fails while another
 // operation is running.
 //
-// Unless the same engine process answers at the new address, the change is treated as a crash of
-// the engine. The old address may be unresponsive, so the caller must guarantee that the old engine
-// and its agent have stopped. The replicas stop confirming the old engine's writes before the new
-// engine admits clients, and the old engine is demoted if it is ever reached. If the old engine is
-// in fact still running, then until its demotion, clients that reach it read stale data and lose
-// their plain writes. Durable writes are lost too if the bucket has no replicas, or if the old
-// agent confirms them on the node's behalf and the active then fails.
+// If a different engine process answers at the new address, the manager treats the change as a
+// crash of the old engine. If nothing answers at the old address, the manager can't tell whether
+// the old engine has stopped or is only cut off. So the caller must guarantee that the old engine
+// and its agent have stopped.
 //
-// The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several
-// nodes together, use [Cluster.EditNodes].
+// The manager takes two precautions in case the old engine is still running. The replicas stop
+// confirming the old engine's writes before the new engine admits clients. And if the manager ever
+// reaches the old engine, it demotes that engine, so that it stops serving clients. Until that
+// demotion, data can be lost:
+//
+//   - Clients that reach the old engine read stale data, and lose their plain writes.
+//   - If the bucket has no replicas, those clients lose their durable writes too.
+//   - The old agent may still confirm durable writes on behalf of the node's replicas. Those writes
+//     are lost if their active then fails.
+//
+// The edit takes precedence over the node's entry in [Config.Nodes], also after the next [Open],
+// until you change that entry. To change several nodes together, use [Cluster.EditNodes].
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
 	return c.EditNodes(ctx, map[string]NodeEdit{name: edit})
 }
@@ -183,8 +206,8 @@ func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) erro
 }
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node
-// must have an agent. The settings survive a restart of the manager, and apply until
-// [Config].AutoFailover changes.
+// must have an agent. The settings survive a restart of the manager. They take precedence over
+// [Config].AutoFailover until you change that field.
 func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.autoFailover.Set(ctx, deep.Copy(s)) })
 }
@@ -197,8 +220,9 @@ func (c *Cluster) AutoFailover() AutoFailover {
 	return deep.Copy(auto)
 }
 
-// ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A
-// complete rebalance of all buckets does that too.
+// ResetAutoFailover sets the count of automatically failed-over nodes to 0. The manager makes no
+// more automatic failovers once that count has reached [AutoFailoverSettings].MaxNodes, so a reset
+// allows them again. A complete rebalance of all buckets resets the count too.
 func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.Reset)
 }
@@ -207,8 +231,8 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 // stay missing until the next rebalance. A rebuild that is already running is an ordinary
 // rebalance: stop it with [Run.Stop].
 //
-// [Cluster.Reconcile] then rebuilds nothing until another node is failed over. It still rebalances
-// once all wanted nodes are up.
+// After CancelRebuild, [Cluster.Reconcile] doesn't rebuild missing replicas either, until another
+// node is failed over. Reconcile still starts a full rebalance once all wanted nodes are up.
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }
@@ -216,7 +240,10 @@ func (c *Cluster) CancelRebuild(ctx context.Context) error {
 // Incidents returns the last ten automatic failovers and refusals, newest first.
 func (c *Cluster) Incidents() []cluster.Incident { return deep.Copy(c.autoFailover.Incidents()) }
 
-// SetRollingRestart stores [Status].RollingRestart. The zero value clears it.
+// SetRollingRestart records that the caller is restarting all engines in turn, so that the manager
+// takes that into account when other machines want to stop: see [cluster.RollingRestart]. It
+// restarts nothing itself. The record appears in [Status].RollingRestart. Pass the zero value to
+// clear it when the restart is over.
 func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.RollingRestart) error {
 	if !restart.Unfinished && restart != (cluster.RollingRestart{}) {
 		return fmt.Errorf("%w: only an unfinished rolling restart has options", ErrInvalidSetting)
@@ -229,7 +256,9 @@ func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.Rolling
 	})
 }
 
-// SetReplacement stores [Status].Replacement. The zero value clears it.
+// SetReplacement records that the caller is replacing or retiring machines, so that no machine gets
+// permission to stop meanwhile: see [cluster.Replacement]. The record appears in
+// [Status].Replacement. Pass the zero value to clear it when the replacement is over.
 func (c *Cluster) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
 	return c.change(ctx, func(ctx context.Context) error {
 		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {

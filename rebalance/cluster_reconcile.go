@@ -9,58 +9,80 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 )
 
-// Reconciliation is the result of [Cluster.Reconcile]. Unless [cluster.Reconciliation.Converged] is
-// set, [cluster.Reconciliation.Waiting] or [cluster.Reconciliation.Loss] says why not.
+// Reconciliation is the result of [Cluster.Reconcile]. [cluster.Reconciliation.Converged] is set
+// once the cluster is as wanted. Until then, [cluster.Reconciliation.Waiting] or
+// [cluster.Reconciliation.Loss] says what is in the way.
 //
 // The definition is [cluster.Reconciliation].
 type Reconciliation = cluster.Reconciliation
 
-// Reconcile takes the next safe step towards a healthy, balanced cluster of exactly the wanted
-// nodes. Call it about once a second, with the latest list. In order of urgency, it:
+// Reconcile takes the next safe step towards a healthy, balanced cluster that consists of exactly
+// the nodes in the argument wanted. Call it about once a second, with the latest list.
 //
-//   - follows nodes to their new addresses. As with [Cluster.EditNode], you vouch that their old
-//     engines have stopped. A member that loses its address to another one, and can't be followed
-//     itself, gets a placeholder in the domain "invalid".
-//   - fails over nodes that are dead and unwanted, or have a new address but not their data, and
-//     completes unfinished failovers. Like any failover, that may lose the latest plain writes. A
-//     wanted node that is merely down is left to automatic failover. A bucket that would lose data
-//     waits for the node, and doesn't hold up the others.
-//   - applies Group, Weight and External, adds nodes that answer, and adds back failed-over ones.
-//   - starts a rebalance once all wanted nodes are up, without waiting for its end.
-//   - rebuilds missing replicas on the nodes that are up while that rebalance has to wait, unless
-//     RebuildAfter is Never, or the rebuild was cancelled or stopped. After an automatic failover,
-//     it waits for RebuildAfter.
-//   - removes unwanted nodes. Keep them running until then, and set [Config].NodesOnlySeed, or the
-//     next [Open] may add them again.
+// # Steps
 //
-// Reconcile never risks a durable write, recreates a persistent bucket's lost vbucket, or removes a
-// node that may hold writes that are reported missing. It discards a returning node's diverged
-// changes only under the same restrictions, and only after saving them: see
-// [Config].DivergedFolder. If these rules block a step, the result's Loss field is set. Possible
-// losses that block no step are only reported by [Cluster.Status].
+// In order of urgency, Reconcile:
 //
-// Loss is also set, and the cluster doesn't shrink, while too few nodes are wanted for a bucket's
-// replicas. To consent, lower them with [Cluster.EditBucket]. Dead nodes are still removed, unless
-// only one node is wanted.
+//   - changes the addresses of members that have moved. As with [Cluster.EditNode], you guarantee
+//     that their old engines have stopped. If one member takes over the address of another, whose
+//     own new address can't be used, the other member gets a placeholder address in the domain
+//     "invalid".
+//   - fails over nodes that are dead and no longer wanted, and nodes that have turned up at a new
+//     address without their data. It also completes unfinished failovers. Like any failover, these
+//     may lose the latest plain writes. If a bucket could lose more than that, it waits for the
+//     node to return, and the other buckets are failed over without it. A wanted node that is
+//     merely down is left to automatic failover.
+//   - applies changes of the nodes' fields Group, Weight and External, adds new nodes once they
+//     answer, and adds back wanted nodes that were failed over.
+//   - starts a rebalance once all wanted nodes are up. It doesn't wait for the rebalance to end.
+//   - rebuilds missing replicas on the nodes that are up, if that rebalance can't start yet. After
+//     an automatic failover, it first waits for [AutoFailoverSettings].RebuildAfter. It doesn't
+//     rebuild if RebuildAfter is [Never], or if you have cancelled or stopped the rebuild.
+//   - removes unwanted nodes from the cluster. Keep those nodes running until they have been
+//     removed. Also set [Config].NodesOnlySeed, or the next [Open] may add them again.
 //
-// No step is taken until the store is proved to be the caller's own: by [Config].Name, by a
-// member's address among the configured or wanted nodes, or by a wanted node that has its data.
-// Otherwise Loss wraps [ErrForeignStore].
+// # Safety
 //
-// Use agents if addresses are reused. Without agents, the manager assumes that an empty engine at a
-// member's address is that member with an empty disk, and may repair it before Reconcile has been
-// called.
+// Reconcile never risks the loss of a durable write. It never recreates a lost vbucket of a
+// persistent bucket, and never removes a node that may hold writes that are reported as missing. It
+// only discards the diverged changes of a returning node if that breaks none of these rules, and
+// only after saving them: see [Config].DivergedFolder. If these rules block a step, the field Loss
+// of the result says so. Possible losses that block no step are only reported by [Cluster.Status].
 //
-// During a maintenance window, Reconcile only follows and repairs nodes that are down. It
-// interrupts a rebuild to follow, fail over or add back a node, and otherwise waits for the running
-// operation. After a step has failed, the result says why, and the step is retried with exponential
-// backoff, or when the nodes change. As with [Cluster.Unmet], the result may not show a fault of
-// the last few seconds.
+// The cluster doesn't shrink if the wanted nodes are too few for a bucket's active and replicas.
+// Loss is set then too. To accept fewer copies, lower the bucket's number of replicas with
+// [Cluster.EditBucket]. Meanwhile dead nodes are still removed, unless only one node is wanted.
 //
-// Each call waits up to 5 s, or half of the time that ctx has left, for new addresses to answer.
+// Reconcile takes no step until it has proof that the store belongs to the caller's cluster.
+// Without proof, Loss wraps [ErrForeignStore]. Any of these is proof:
 //
-// Reconcile only fails if ctx ends, if the store fails, or with [ErrInvalidSetting] if the
-// list is empty, has an invalid node, or has a name or address twice.
+//   - [Config].Name is the name of the cluster in the store.
+//   - A configured or wanted node has the address of a member.
+//   - A wanted node has the data of a member.
+//
+// Use agents if one node's address may later be given to another node. Without agents, the manager
+// assumes that an empty engine at a member's address is that member with an empty disk. It may then
+// begin to repair that engine before you have told Reconcile about the new addresses.
+//
+// # Timing and errors
+//
+// During a maintenance window, Reconcile only changes the addresses of nodes that are down, and has
+// the janitor repair those nodes once they are up again.
+//
+// If another operation is running, Reconcile normally leaves its next step until that operation has
+// ended. But it interrupts a rebuild in order to change a node's address, fail a node over or add a
+// node back.
+//
+// After a step has failed, the result says why. The step is retried with exponential backoff, or
+// when the nodes change. As with [Cluster.Unmet], the result may not show a fault of the last few
+// seconds.
+//
+// Each call waits for new addresses to answer, for up to 5 s or half of the time that ctx has left,
+// whichever is shorter.
+//
+// Reconcile only returns an error if ctx ends, if the store fails, or if the list is invalid. It
+// fails with [ErrInvalidSetting] if the list is empty, has an invalid node, or has a name or an
+// address twice.
 func (c *Cluster) Reconcile(ctx context.Context, wanted []Node) (Reconciliation, error) {
 	return ask(ctx, c, func(ctx context.Context) (Reconciliation, error) {
 		if err := c.checkWanted(wanted); err != nil {

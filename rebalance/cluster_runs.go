@@ -13,13 +13,20 @@ import (
 )
 
 // Rebalance starts spreading the buckets evenly over the requested nodes, and returns without
-// waiting. It fails with [ErrRebalanceRunning] if a rebalance is running, with a
-// *[PlanChangedError] if the request has a plan that no longer fits, with a *[NotActiveError] if it
-// names a failed-over node, with [ErrNoNodesLeft] if it removes all active nodes, and with an error
-// that wraps store.ErrNotFound if it names an unknown bucket. Unless [Request].Force is set, it
-// fails with a *[NoRoomError] if nodes lack memory or disk space for the new copies. Nodes have 5 s
-// to report their free memory and disk space. An automatic rebuild or failback is stopped for a
-// request that isn't refused.
+// waiting. It fails:
+//
+//   - with [ErrRebalanceRunning] if a rebalance is running;
+//   - with a *[PlanChangedError] if the request has a plan that no longer fits the cluster;
+//   - with a *[NotActiveError] if the request names a failed-over node;
+//   - with [ErrNoNodesLeft] if the request removes all active nodes;
+//   - with an error that wraps store.ErrNotFound if the request names an unknown bucket;
+//   - with a *[NoRoomError] if nodes lack memory or disk space for the new copies, unless
+//     [Request].Force is set. Rebalance waits up to 5 s for the nodes to report their free memory
+//     and disk space.
+//
+// A rebalance that the manager has started by itself, to rebuild replicas or to move actives back
+// to a node, doesn't stand in the way. It is stopped in favour of the request, unless the request
+// is refused for another reason.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
 	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.Rebalance(ctx, deep.Copy(request))
@@ -47,10 +54,11 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 }
 
 // Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes
-// are only asked to count their documents; if one does not answer, the estimates are incomplete. A
-// bucket that needs repair is planned from its current map, so the plan no longer fits if the
-// repair changes that map. Plan fails with [ErrRebalanceRunning] or a similar error while another
-// operation is running, and with a *[NoActive] for a vbucket that cannot be moved.
+// are only asked to count their documents; if one does not answer, the estimates are incomplete.
+// Plan doesn't repair a bucket first, but starts from its current map. If a later repair changes
+// that map, the plan no longer fits, and is refused. Plan fails with [ErrRebalanceRunning] or a
+// similar error while another operation is running, and with a *[NoActive] for a vbucket that
+// cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
 	return askInTurn(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
 }
@@ -68,8 +76,8 @@ func (c *Cluster) CancelRetry(ctx context.Context) error {
 }
 
 // KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager.
-// The throttle applies until the one in the configuration changes. KeepThrottle writes to the
-// store, so a program that adjusts the throttle often should use SetThrottle.
+// It takes precedence over [Config].Throttle until you change that field. KeepThrottle writes to
+// the store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.KeepThrottle(ctx, throttle) })
 }
@@ -79,19 +87,21 @@ func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
 // Run returns the handle on the current rebalance, or on a recent one that ran since the cluster
-// was opened. It returns nil for any other ID, even if a report with that ID still exists. For an
-// interrupted rebalance that was restarted, it returns the new run. To get the current rebalance
-// without an ID, use [Cluster.CurrentRun]. For rebalances of earlier managers, use
-// [Cluster.Report].
+// was opened. It returns nil for any other ID, even if a report with that ID still exists. Given
+// the ID of an interrupted rebalance that has been restarted, it returns the new run. To get the
+// current rebalance without an ID, use [Cluster.CurrentRun]. For rebalances of earlier managers,
+// use [Cluster.Report].
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
-// Reports returns up to five reports, newest first, including those from before the cluster was
-// opened. A report may appear here before State shows that its rebalance is over.
+// Reports returns the reports of the last five rebalances at most, newest first, including those
+// from before the cluster was opened. A report may appear here before [Cluster.State] shows that
+// its rebalance is over.
 func (c *Cluster) Reports(ctx context.Context) ([]Report, error) {
 	return ask(ctx, c, c.control.Reports)
 }
 
-// Report returns one of the last reports, or an error that wraps [ErrNoReport].
+// Report returns the report of the rebalance with the given ID, if it is among those that
+// [Cluster.Reports] returns. Otherwise the error wraps [ErrNoReport].
 func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 	reports, err := c.Reports(ctx)
 	if err != nil {
@@ -109,12 +119,18 @@ func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 // to be noticed.
 const maxMaintenance = 7 * 24 * time.Hour
 
-// StartMaintenance opens a maintenance window, which suspends all automatic work for the given
-// time: automatic failovers with their rebuilds and returns, handovers, automatic runs of the
-// janitor, retries of failed rebalances, compactions, background comparisons, and recreating
-// buckets on nodes that have lost them. So a node that dies or stops meanwhile takes its actives
-// offline. Work that has begun is finished, and replication continues. Afterwards, the suspended
-// work resumes. A second call changes when the window ends.
+// StartMaintenance opens a maintenance window of the given length, which can be up to a week.
+// During the window, the manager suspends all automatic work:
+//
+//   - automatic failovers, and the rebuilds and returns of nodes that follow them;
+//   - handovers before a clean stop;
+//   - automatic runs of the janitor, and recreating buckets on nodes that have lost them;
+//   - retries of failed rebalances;
+//   - compactions and background comparisons.
+//
+// So if a node dies or stops during the window, its active vbuckets go offline. Work that has
+// already begun is finished, and replication continues. When the window ends, the suspended work
+// resumes. A second call changes when the window ends.
 //
 // Operations that you request explicitly work as usual. A rebalance or failover still makes the
 // repairs that it needs before it starts and after it ends.
@@ -122,8 +138,8 @@ const maxMaintenance = 7 * 24 * time.Hour
 // A KV engine that is restarted during maintenance serves no clients until the window ends, or
 // until [Cluster.Janitor] is called.
 //
-// Maintenance survives a restart of the manager. The reason can also be passed in ctx: see
-// [WithOrigin].
+// Maintenance survives a restart of the manager. If ctx carries a reason, that reason is recorded
+// instead of the argument: see [WithOrigin].
 func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, reason string) (Maintenance, error) {
 	if length <= 0 || length > maxMaintenance {
 		return Maintenance{}, fmt.Errorf("rebalance: the maintenance window is %v, must be more than 0 and at most %v",
@@ -172,17 +188,21 @@ func (r *Run) Started() time.Time { return r.start().Started() }
 // ID identifies the rebalance in its report and in every line of its log.
 func (r *Run) ID() string { return r.start().ID() }
 
-// Warning is like [Plan].Warning, for a run that [Cluster.Rebalance] or [Cluster.GracefulFailover]
-// has started. It is usually empty.
+// Warning has a line for each bucket that the run will leave with too few copies, and says which
+// writes will then fail, as [Plan].Warning does. It is usually empty. [Cluster.Rebalance] and
+// [Cluster.GracefulFailover] set it for the runs that they start.
 func (r *Run) Warning() string { return r.start().Warning() }
 
 // Progress yields the progress each time it changes, until the rebalance ends. A slow consumer
 // skips outdated values, but always gets the last one.
 func (r *Run) Progress() iter.Seq[Progress] { return copies(r.start().Progress()) }
 
-// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends,
-// with [ErrClosed] if the cluster was closed first, or with the orchestrator's exit reason if the
-// orchestrator died.
+// Wait waits until the rebalance has ended, and returns its report. A failed rebalance is not an
+// error of Wait, so check the report's Outcome.
+//
+// Wait only fails if ctx ends, if the cluster is closed first, or if the orchestrator dies. The
+// orchestrator is the manager's process that runs rebalances. The error is [ErrClosed] in the
+// second case, and the orchestrator's exit reason in the third.
 func (r *Run) Wait(ctx context.Context) (*Report, error) {
 	report, err := r.start().Wait(ctx)
 	return deep.Copy(report), err

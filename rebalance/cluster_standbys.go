@@ -94,7 +94,8 @@ func (c *Cluster) managerProblems(ctx context.Context) ([]healing.ManagerProblem
 }
 
 // standbys lists the standby managers. There are none unless the store is shared. If the store
-// knows the number of managers, each one that isn't running is listed as a zero Standby.
+// knows how many managers there should be, the list has a zero Standby for each manager that isn't
+// running.
 func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	shared, ok := c.store.Unwrap().(store.Shared)
 	if !ok {

@@ -33,8 +33,10 @@ func (c *Cluster) AwaitNode(ctx context.Context, name string) error {
 
 // VerifyReplicas checks whether the replicas of a bucket equal their actives. Clients can keep
 // writing: each replica only has to reach the seqno that its active had at the start of the check.
-// No copy is changed or blocked. Comparing seqnos takes at most a minute, and each poll reads two
-// statistics per node. Replicas that could not be compared are listed as differences.
+// No copy is changed or blocked. By default only histories and seqnos are compared. That takes at
+// most a minute, during which the nodes are polled for two statistics each. [VerifyRequest] can ask
+// for the documents to be compared too. Replicas that could not be compared are listed as
+// differences.
 //
 // If documents differ or are unreadable, the manager remembers that, and refuses steps that could
 // lose the right copy: see [ErrCopiesInDoubt].
@@ -93,9 +95,10 @@ func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent,
 }
 
 // FollowEventLog yields the events after number sinceSeq, and new ones as they happen, until ctx
-// ends or the cluster is closed. A reader that falls behind by no more than Config.EventLog loses
-// nothing; one that falls further behind sees a gap in the numbers. To read the log without
-// waiting, use [Cluster.EventLog]. To get new events as Go values, use [Cluster.Events].
+// ends or the cluster is closed. The log keeps as many events as [Config].EventLog says. A reader
+// that falls further behind than that misses events, and sees a gap in their numbers. To read the
+// log without waiting, use [Cluster.EventLog]. To get new events as Go values, use
+// [Cluster.Events].
 func (c *Cluster) FollowEventLog(ctx context.Context, sinceSeq uint64) iter.Seq[LoggedEvent] {
 	return copies(c.inspector.Log.Follow(ctx, c.root, sinceSeq))
 }
@@ -116,10 +119,10 @@ func (c *Cluster) Unmet(ctx context.Context, wanted ...Condition) ([]Unmet, erro
 	return conditions.Unmet(status, wanted...), nil
 }
 
-// Await waits until [Cluster.Unmet] reports no unmet condition. With [Settled], the conditions have
-// to hold for 6 s, which is long enough for an earlier fault to show. If ctx ends first, the error
-// is an *[UnmetError] with the reasons. Await starts no operation: only a rebalance makes a cluster
-// balanced.
+// Await waits until [Cluster.Unmet] reports no unmet condition. If one of the conditions is
+// [Settled], they all have to hold for 6 s in a row, because a fault can take a few seconds to be
+// noticed. If ctx ends first, the error is an *[UnmetError] with the reasons. Await starts no
+// operation: only a rebalance makes a cluster balanced.
 func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		return conditions.Await(ctx, slices.Contains(wanted, Settled), func(ctx context.Context) ([]Unmet, error) {
@@ -130,10 +133,13 @@ func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 
 const engineLogTimeout = 8 * time.Second
 
-// EngineLog returns the tail of the engine log of node: the entries in the last size bytes, up to
-// 2 MiB. Text that the engine has marked as user data is redacted. If the node has no agent, or its
-// agent is too old or finds no log in [AgentConfig].EngineFolder, absent gives that reason.
+// EngineLog returns the end of the log of a node's KV engine. The argument size says how many bytes
+// of the log to read, up to 2 MiB. Text that the engine has marked as user data is redacted.
 // EngineLog waits a few seconds at most.
+//
+// The log is read by the node's agent. If the node has no agent, or its agent is too old or finds
+// no log in [AgentConfig].EngineFolder, that is not an error. The result absent then says why there
+// is no text.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
 	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {
 		if _, known := c.members.Endpoint(node); !known {

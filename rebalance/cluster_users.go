@@ -26,8 +26,9 @@ func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEd
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Edit(ctx, name, deep.Copy(edit)) })
 }
 
-// RemoveUser deletes an account. Engines keep the user's connections open and refuse their
-// requests, until the name is given to a new user.
+// RemoveUser deletes an account. Engines don't close the connections that the user already has, but
+// refuse all requests on them. If you later give the same name to a new user, those connections
+// work again.
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
 }

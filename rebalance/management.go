@@ -35,7 +35,9 @@ type clientPort struct {
 	control   *orchestrator.Control
 }
 
-// open starts to answer clients. It returns nil if the nodes use TLS and there is no certificate.
+// open starts to serve the management port. It returns a nil server if the port is disabled. It
+// also does so if the nodes use TLS but the port has no certificate, unless an address to listen on
+// was configured.
 func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	m := p.config.Management
 	if m.Disabled {
@@ -171,9 +173,10 @@ const loginDelay = 250 * time.Millisecond
 
 // askUntilDecided asks one node after another until one accepts the user or refuses the password.
 //
-// A restarted node refuses the bucket to all users. So a refusal of the bucket only counts if the
-// node is admitted. And because a restart takes a moment to be detected, it only counts if no other
-// node accepts the user.
+// A restarted node refuses the bucket to all users. So a node's refusal of the bucket only counts
+// if the manager has admitted clients to that node. Even then, the node may have restarted too
+// recently for the manager to know. So the refusal also only counts if no other node accepts the
+// user.
 func (p *clientPort) askUntilDecided(
 	ctx context.Context, bucket string, servers []string, ask func(ctx context.Context, node engine.Access) error,
 ) error {
@@ -237,8 +240,10 @@ func (p *clientPort) Change(ctx context.Context, bucket string, by mgmt.Author, 
 	return p.control.ChangeCollections(ctx, bucket, by == mgmt.Application, edit)
 }
 
-// MayChange implements [mgmt.Collections]. A user may change the manifest if a node would let the
-// user set that node's current manifest again. For applications, a role is enough.
+// MayChange implements [mgmt.Collections]. To find out whether a user may change the manifest, it
+// has a node check whether that user may set the node's current manifest again, which changes
+// nothing. For a request from an application, it is enough that the user has a role that allows the
+// change.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string, by mgmt.Author) error {
 	if by == mgmt.Application && p.users.MayChangeCollections(user, password, bucket) {
 		return nil

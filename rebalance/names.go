@@ -34,22 +34,23 @@ type AgentRestartedError = cluster.AgentRestartedError
 // AgentState is the state of the manager's connection to a node's agent. See [cluster.AgentState].
 type AgentState = cluster.AgentState
 
-// AgentStatus is what an agent reports about its managers. See [cluster.AgentStatus].
+// AgentStatus is what an agent reports about itself and its contact with a manager. See
+// [cluster.AgentStatus].
 type AgentStatus = cluster.AgentStatus
 
 // Amount is a quantity and how much of it is done. See [cluster.Amount].
 type Amount = cluster.Amount
 
-// AnotherEngineError means that a node's new address was refused, because a different node's KV
-// engine listens there. See [cluster.AnotherEngineError].
+// AnotherEngineError means that a node's new address was refused, because the KV engine there is
+// not that node's engine. See [cluster.AnotherEngineError].
 type AnotherEngineError = cluster.AnotherEngineError
 
 // AnotherManagerError means that another manager replicates the same bucket, so the two keep
 // closing each other's replications. See [cluster.AnotherManagerError].
 type AnotherManagerError = cluster.AnotherManagerError
 
-// Audit is one entry of the audit log: a command to change something, after it has been carried out
-// or refused. See [cluster.Audit].
+// Audit is one entry of the audit log: it describes a command to change something, after that
+// command has been carried out or refused. See [cluster.Audit].
 type Audit = cluster.Audit
 
 // AutoFailover is the state of automatic failover: its settings, and the current decision about the
@@ -104,7 +105,8 @@ type BucketKind = cluster.BucketKind
 // BucketPlan describes what happens to one bucket. See [cluster.BucketPlan].
 type BucketPlan = cluster.BucketPlan
 
-// BucketRebalanceEnded is published when the bucket is done. See [cluster.BucketRebalanceEnded].
+// BucketRebalanceEnded is published when the rebalance has finished with a bucket. See
+// [cluster.BucketRebalanceEnded].
 type BucketRebalanceEnded = cluster.BucketRebalanceEnded
 
 // BucketRebalanceStarted is published when the rebalance starts on a bucket. See
@@ -117,8 +119,8 @@ type BucketReport = cluster.BucketReport
 // BucketSettings are a bucket's rules for documents and writes. See [cluster.BucketSettings].
 type BucketSettings = cluster.BucketSettings
 
-// BucketSizeError means that a node has a bucket of the same name with too few vbuckets. See
-// [cluster.BucketSizeError].
+// BucketSizeError means that a node already has a bucket of the same name, but with the wrong
+// number of vbuckets. See [cluster.BucketSizeError].
 type BucketSizeError = cluster.BucketSizeError
 
 // BucketStateError means that a node has a bucket that cannot be used, for example because it is
@@ -150,8 +152,8 @@ type Compaction = cluster.Compaction
 // [Config].VerifyInterval. See [cluster.Comparison].
 type Comparison = cluster.Comparison
 
-// Conflict means that no copy has all the data, so that any choice would lose acknowledged writes.
-// See [cluster.Conflict].
+// Conflict means that no copy of a vbucket has all its data, so that making any of them active
+// would lose acknowledged writes. See [cluster.Conflict].
 type Conflict = cluster.Conflict
 
 // ConflictingCopy is one side of a [Conflict]. See [cluster.ConflictingCopy].
@@ -199,8 +201,8 @@ type DocumentsLostError = cluster.DocumentsLostError
 // time. See [cluster.Erasing].
 type Erasing = cluster.Erasing
 
-// EstimateError means that a backfill cannot be tracked: its producer reports a status that says
-// nothing about progress. See [cluster.EstimateError].
+// EstimateError means that a move has failed because it can't tell how far its backfill has got.
+// See [cluster.EstimateError].
 type EstimateError = cluster.EstimateError
 
 // Eviction is a bucket's eviction policy: it decides what engines remove from memory when a bucket
@@ -217,7 +219,8 @@ type ExplainedCopy = cluster.ExplainedCopy
 // ExplainedStream is the replication of one copy. See [cluster.ExplainedStream].
 type ExplainedStream = cluster.ExplainedStream
 
-// FailoverEnded is published when the report is complete. See [cluster.FailoverEnded].
+// FailoverEnded is published when a failover has ended, and its report is complete. See
+// [cluster.FailoverEnded].
 type FailoverEnded = cluster.FailoverEnded
 
 // FailoverError lists what a failover could not do in a bucket. See [cluster.FailoverError].
@@ -240,8 +243,8 @@ type FindingCode = cluster.FindingCode
 // FullNodesError means that a failover of working nodes was refused. See [cluster.FullNodesError].
 type FullNodesError = cluster.FullNodesError
 
-// HalfBuilt means that the only copies left were still receiving their first snapshot. See
-// [cluster.HalfBuilt].
+// HalfBuilt means that the only copies left of a vbucket were still receiving their first snapshot.
+// See [cluster.HalfBuilt].
 type HalfBuilt = cluster.HalfBuilt
 
 // HealthProblem is something that keeps a cluster from being [Healthy]. See
@@ -256,8 +259,8 @@ type HeldVBucket = cluster.HeldVBucket
 // a hexadecimal number. See [cluster.HistoryBranch].
 type HistoryBranch = cluster.HistoryBranch
 
-// HistoryNeeded means that a decision needs failover logs that could not be read. See
-// [cluster.HistoryNeeded].
+// HistoryNeeded means that a vbucket is left unchanged because the failover logs of some of its
+// copies could not be read. See [cluster.HistoryNeeded].
 type HistoryNeeded = cluster.HistoryNeeded
 
 // HoldKind is a short code for the reason why the janitor left a vbucket unchanged. See
@@ -291,8 +294,8 @@ type KeptPromotion = cluster.KeptPromotion
 // or no count at all. See [cluster.Knowledge].
 type Knowledge = cluster.Knowledge
 
-// Leftovers means that a bucket still differed from its map at the end of a rebalance. See
-// [cluster.Leftovers].
+// Leftovers means that at the end of a rebalance, a bucket's copies or streams on the nodes were
+// not as the bucket's map requires. See [cluster.Leftovers].
 type Leftovers = cluster.Leftovers
 
 // Lifetime is a whole number of seconds, written as for [time.ParseDuration] or in days: "90m",
@@ -302,8 +305,8 @@ type Lifetime = cluster.Lifetime
 // LoggedEvent is an entry of a cluster's event log. See [cluster.LoggedEvent].
 type LoggedEvent = cluster.LoggedEvent
 
-// LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may
-// still have their data. See [cluster.LostVBuckets].
+// LostVBuckets means that a rebalance has refused to move a bucket, because it would have to
+// recreate lost vbuckets as empty ones. See [cluster.LostVBuckets].
 type LostVBuckets = cluster.LostVBuckets
 
 // Maintenance is a maintenance window: a period in which the manager takes no automatic action.
@@ -470,7 +473,8 @@ type Rate = cluster.Rate
 // changes anything. See [cluster.RebalanceBegan].
 type RebalanceBegan = cluster.RebalanceBegan
 
-// RebalanceError says which bucket a rebalance failed in. See [cluster.RebalanceError].
+// RebalanceError is the error of a failed rebalance, and says in which bucket it failed. See
+// [cluster.RebalanceError].
 type RebalanceError = cluster.RebalanceError
 
 // RebalanceStarted is published when a rebalance is accepted. See [cluster.RebalanceStarted].
@@ -490,8 +494,8 @@ type RebalanceUnstuck = cluster.RebalanceUnstuck
 // Remedy is something that an operator can do. See [cluster.Remedy].
 type Remedy = cluster.Remedy
 
-// RemoteError stands in for an error whose original type was not preserved. See
-// [cluster.RemoteError].
+// RemoteError takes the place of an error that has come from another process, such as an agent,
+// if the error's original type could not be preserved. See [cluster.RemoteError].
 type RemoteError = cluster.RemoteError
 
 // ReplacedError means that the agents now follow another manager. See [cluster.ReplacedError].
@@ -581,10 +585,11 @@ type StreamLost = cluster.StreamLost
 // step, and no new copy advances. See [cluster.Stuck].
 type Stuck = cluster.Stuck
 
-// TargetReset is published when the fast-forward map is removed. See [cluster.TargetReset].
+// TargetReset is published when a bucket's fast-forward map is removed. See [cluster.TargetReset].
 type TargetReset = cluster.TargetReset
 
-// TargetSet is published when a bucket gets a fast-forward map. See [cluster.TargetSet].
+// TargetSet is published when a bucket gets a fast-forward map, which is the map that a rebalance
+// is working towards. See [cluster.TargetSet].
 type TargetSet = cluster.TargetSet
 
 // TwoNamesError means that several members are the same KV engine. See [cluster.TwoNamesError].
@@ -604,8 +609,8 @@ type UnreadableCopy = cluster.UnreadableCopy
 // VBucketReport says what happened to one vbucket. See [cluster.VBucketReport].
 type VBucketReport = cluster.VBucketReport
 
-// VBucketStateSet is published when a node has confirmed the state of a copy. See
-// [cluster.VBucketStateSet].
+// VBucketStateSet is published when a node has confirmed a command that sets the state of one of
+// its copies, for example to active or replica. See [cluster.VBucketStateSet].
 type VBucketStateSet = cluster.VBucketStateSet
 
 // Verification selects how each new copy is compared with the active before a vbucket switches
@@ -622,8 +627,8 @@ type VerifyReport = cluster.VerifyReport
 // VerifyRequest says how to compare replicas with their actives. See [cluster.VerifyRequest].
 type VerifyRequest = cluster.VerifyRequest
 
-// WaitingForNodes means that nodes did not answer, and one of them may have the only active copy,
-// or the only data. See [cluster.WaitingForNodes].
+// WaitingForNodes means that a vbucket is left unchanged because some nodes did not answer.
+// See [cluster.WaitingForNodes].
 type WaitingForNodes = cluster.WaitingForNodes
 
 // Constants of the types above. Package [cluster] explains them under the same names.

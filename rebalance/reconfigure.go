@@ -10,17 +10,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Reconfigure applies a changed configuration while the cluster is open. A configuration that
-// [Open] would refuse changes nothing.
+// Reconfigure applies a changed configuration while the cluster is open. If [Open] would refuse the
+// configuration, Reconfigure changes nothing.
 //
-// New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes.
-// The Peers field applies to new connections to agents. Throttle, AutoFailover, Compaction,
-// JanitorInterval, Retry, Verify, VerifyInterval and DiskSpace apply from now on. Nodes are added
-// and changed as by [Cluster.AddNode] and [Cluster.EditNodes], so they may swap addresses. If some
-// nodes are refused, the error lists them, and the rest of the configuration is still applied.
+// New credentials and certificates, and the fields Mechanisms and AllowPlainAuth, apply to new
+// connections to nodes. The Peers field applies to new connections to agents. Throttle,
+// AutoFailover, Compaction, JanitorInterval, Retry, Verify, VerifyInterval and DiskSpace apply from
+// now on. Nodes are added and changed as by [Cluster.AddNode] and [Cluster.EditNodes], so they may
+// swap addresses. If some nodes are refused, the error lists them, and the rest of the
+// configuration is still applied.
 //
-// restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics,
-// ActorSystem, Dial, LookupHost and Management.Listener are ignored.
+// The result restart lists the changed fields that only take effect with the next [Open]. The
+// fields Store, Log, Metrics, ActorSystem, Dial, LookupHost and Management.Listener are ignored.
 func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []string, err error) {
 	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.reconfigure(ctx, config) })
 }

@@ -16,20 +16,22 @@ import (
 //   - [cluster.Config.Nodes]: the first nodes, as a []Node. [Cluster.AddNode] adds more.
 //   - [cluster.Config.Credentials]: the manager's user on the nodes, as a kv.Credentials{User,
 //     Password}.
-//   - [cluster.Config.Store]: where maps are kept, from store.OpenFile. Without a store, the next
-//     Open sees the nodes as belonging to another manager.
+//   - [cluster.Config.Store]: where the manager keeps its state, such as a store from
+//     store.OpenFile. Without a store, the next Open doesn't recognise the nodes as its own, and
+//     refuses them as belonging to another manager.
 //   - [cluster.Config.TLS], [cluster.Config.Log], [cluster.Config.Metrics] and
 //     [cluster.Config.ActorSystem].
 //
-// All others have defaults.
+// All other fields have defaults.
 //
 // The definition is [cluster.Config].
 type Config = cluster.Config
 
 // Node is a KV node. [cluster.Node.Name] identifies it permanently, and [cluster.Node.Addr] is its
-// host:port. Replicas are placed outside the [cluster.Node.Group] of their active if possible. If
-// [cluster.Node.Agent] is set, that [Agent] runs the node's incoming replication instead of this
-// process.
+// host:port. [cluster.Node.Group] is its server group, such as a rack: if possible, a replica is
+// placed in a different group from its active. [cluster.Node.Agent] is the address of the node's
+// [Agent], which runs the replication into the node. If the node has no agent, the manager's
+// process runs that replication.
 //
 // The definition is [cluster.Node].
 type Node = cluster.Node
@@ -42,16 +44,17 @@ type Node = cluster.Node
 // The definition is [cluster.BucketConfig].
 type BucketConfig = cluster.BucketConfig
 
-// BucketEdit is for [Cluster.EditBucket]. Its fields, such as [cluster.BucketEdit.Replicas], are
-// pointers: nil leaves a setting as it is.
+// BucketEdit describes the changes for [Cluster.EditBucket], such as a new number of
+// [cluster.BucketEdit.Replicas]. A field that is nil or empty leaves its setting as it is.
 //
 // The definition is [cluster.BucketEdit].
 type BucketEdit = cluster.BucketEdit
 
 // Request is the argument of [Cluster.Rebalance]. The zero value spreads all buckets over all
-// active nodes. [cluster.Request.Keep] names the nodes that hold data after the rebalance, and
-// [cluster.Request.Remove] the nodes that then leave the cluster; setting one of the two is enough.
-// [cluster.Request.Buckets] limits the rebalance to the named buckets.
+// active nodes. [cluster.Request.Keep] names the nodes that should hold data after the rebalance.
+// [cluster.Request.Remove] names nodes that should be emptied and then removed from the cluster. It
+// is enough to set one of these two fields. [cluster.Request.Buckets] limits the rebalance to the
+// named buckets.
 //
 // The definition is [cluster.Request].
 type Request = cluster.Request
@@ -83,7 +86,7 @@ type Report = cluster.Report
 // The definition is [cluster.Outcome].
 type Outcome = cluster.Outcome
 
-// Throttle slows rebalances down, by [cluster.Throttle.MovesPerNode] or
+// Throttle slows rebalances down, by limiting [cluster.Throttle.MovesPerNode] or
 // [cluster.Throttle.BytesPerSecond]. See [Cluster.SetThrottle].
 //
 // The definition is [cluster.Throttle].
@@ -115,17 +118,18 @@ type Unmet = cluster.Unmet
 
 // NodeStatus is the health of the node named in [cluster.NodeStatus.Node]. Its
 // [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown]. [cluster.NodeStatus.Problem]
-// is empty if all is well, and [cluster.NodeStatus.Reason] describes the problem. A dead node still
-// shows as up for about a second, a frozen one for [cluster.Limits.Frozen]. A failover changes the
-// node's [Member] entry, not its health.
+// is empty if all is well, and [cluster.NodeStatus.Reason] describes the problem. A node that has
+// died still shows as up for about a second. A node that has frozen shows as up until the timeout
+// [cluster.Limits.Frozen] has passed. NodeStatus doesn't say whether the node is failed over: see
+// [Member] for that.
 //
 // The definition is [cluster.NodeStatus].
 type NodeStatus = cluster.NodeStatus
 
 // BucketStatus describes the bucket named in [cluster.BucketStatus.Name].
 // [cluster.BucketStatus.Map] is a [MapSummary] that counts missing replicas,
-// [cluster.BucketStatus.Held] lists the vbuckets that can't be repaired, and
-// [cluster.BucketStatus.Losses] the changes that may be lost.
+// [cluster.BucketStatus.Held] lists the vbuckets that the janitor can't repair safely, and
+// [cluster.BucketStatus.Losses] lists acknowledged changes that may have been lost.
 //
 // The definition is [cluster.BucketStatus].
 type BucketStatus = cluster.BucketStatus
@@ -158,9 +162,9 @@ type FailoverRequest = cluster.FailoverRequest
 // The definition is [cluster.FailoverReport].
 type FailoverReport = cluster.FailoverReport
 
-// UnsafeFailover is the error of a failover that would lose data. [cluster.UnsafeFailover.Lost] has
-// the vbuckets without another copy, and [cluster.UnsafeFailover.Incomplete] those whose other
-// copies may lack changes.
+// UnsafeFailover is the error for a failover that was refused because it could lose data.
+// [cluster.UnsafeFailover.Lost] lists the vbuckets that have no copy on any other node.
+// [cluster.UnsafeFailover.Incomplete] lists the vbuckets whose other copies may lack changes.
 //
 // The definition is [cluster.UnsafeFailover].
 type UnsafeFailover = cluster.UnsafeFailover
@@ -210,10 +214,13 @@ type Limits = cluster.Limits
 // The definition is [cluster.AgentConfig].
 type AgentConfig = cluster.AgentConfig
 
-// Causes is [cluster.Causes].
+// Causes returns the message of each error in err's chain, outermost first, so that a program can
+// show one cause per line. It is the same as [cluster.Causes].
 func Causes(err error) []string { return cluster.Causes(err) }
 
-// WithOrigin is [cluster.WithOrigin].
+// WithOrigin returns a context that says who is asking for a change, and why. Pass that context to
+// the methods of [Cluster], which record the origin in the event log and in reports. It is the same
+// as [cluster.WithOrigin].
 func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return cluster.WithOrigin(ctx, origin)
 }

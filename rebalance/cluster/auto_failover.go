@@ -18,8 +18,8 @@ const (
 	AutoFailoverOn AutoFailoverMode = "on"
 )
 
-// Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter, AddBackAfter or
-// DiskPeriod.
+// Never turns a feature off. It is a valid value for three fields of [AutoFailoverSettings]:
+// RebuildAfter, AddBackAfter and DiskPeriod.
 const Never Seconds = -1
 
 // AutoFailoverSettings are the conditions for an automatic failover. A zero field selects the
@@ -28,8 +28,8 @@ const Never Seconds = -1
 type AutoFailoverSettings struct {
 	// Mode is off by default.
 	Mode AutoFailoverMode `json:"mode"`
-	// After is how long nodes must have been down, counted from their last answer: 1 s to 1 h, by
-	// default 2 min.
+	// After is how long nodes must have been down before they are failed over, counted from their
+	// last answer: 1 s to 1 h, by default 2 min.
 	After Seconds `json:"after_s"`
 	// MaxNodes is how many nodes may be failed over automatically before an operator has to reset
 	// the count: 1 to 100, by default 1.
@@ -38,9 +38,11 @@ type AutoFailoverSettings struct {
 	// 1 s to 24 h, by default 1 min, or [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
 	// AddBackAfter is how long a node that was failed over automatically must have been healthy
-	// before it is added back automatically: 1 s to 24 h, or [Never], which is the default. It
-	// doubles with each further failover of the node within a day. If it is set, an engine that is
-	// warming up or shutting down is not failed over before it has been down for 2 min.
+	// again before it is added back automatically: 1 s to 24 h, or [Never], which is the default.
+	// The delay doubles with each further failover of the same node within a day.
+	//
+	// Setting AddBackAfter also gives engines time to restart: an engine that is warming up or
+	// shutting down is not failed over until it has been down for 2 min.
 	AddBackAfter Seconds `json:"add_back_after_s,omitempty"`
 	// KeepDurable refuses a failover unless enough copies are left to guarantee that no durable
 	// write is lost. It is true by default.
@@ -48,12 +50,14 @@ type AutoFailoverSettings struct {
 	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is
 	// true by default.
 	StopRebalance *bool `json:"stop_rebalance,omitempty"`
-	// DiskPeriod makes a node count as down if its disk has been failing for 60 % of this period,
-	// or hanging for all of it. The range is 5 s to 1 h, and the default is [Never].
+	// DiskPeriod lets a bad disk lead to a failover. A node counts as down if its disk has been
+	// failing for 60 % of this period, or has been hanging for the whole period. The range is 5 s
+	// to 1 h. The default is [Never], which means that a bad disk causes no failover.
 	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
-	// HandOver moves a node's actives away before a clean stop of its engine, and fails the node
-	// over until it has restarted. It needs AddBackAfter, and is false by default. A manager
-	// reports false by omitting the field.
+	// HandOver turns handovers on. When a node announces a clean stop of its engine, the manager
+	// moves the node's actives to other nodes and fails it over, and adds it back once it has
+	// restarted. HandOver needs AddBackAfter to be set, and is false by default. When a manager
+	// reports its settings, it omits this field if it is false.
 	HandOver *bool `json:"hand_over,omitempty"`
 }
 
@@ -61,14 +65,15 @@ type AutoFailoverSettings struct {
 // nodes that are down.
 type AutoFailover struct {
 	AutoFailoverSettings
-	// Decision is nil if no node has been down for too long.
+	// Decision says whether the nodes that are down get failed over. It is nil if no node has been
+	// down for too long.
 	Decision *AutoFailoverDecision `json:"decision,omitempty"`
 	// Count is how many nodes were failed over automatically since the count was reset.
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
-	// Warning contains a line for each setting that won't have its expected effect in this cluster.
-	// It is not set in a [Status].
+	// Warning has a line for each setting that won't have its expected effect in this cluster. Only
+	// rebalance.Cluster.AutoFailover fills it in; in a [Status], it is always empty.
 	Warning string `json:"warning,omitempty"`
 }
 
@@ -81,7 +86,8 @@ type Rebuild struct {
 	Obstacle string `json:"obstacle,omitempty"`
 }
 
-// Return is the automatic add-back of a node, and the rebalance that follows it.
+// Return describes the automatic return of a failed-over node: the manager adds the node back, and
+// then runs a rebalance to give it its share of the copies again.
 type Return struct {
 	Node string `json:"node"`
 	// At is the earliest time at which the add-back can start. It is zero while the node is
@@ -90,14 +96,15 @@ type Return struct {
 	Running bool      `json:"running,omitempty"`
 	// Obstacle says why the node is not added back even if it is up.
 	Obstacle string `json:"obstacle,omitempty"`
-	// Manual means that the obstacle may need an operator's action. The status only suggests
-	// commands for the node if Manual is set.
+	// Manual means that the obstacle may not go away by itself, so that an operator may have to
+	// act. The status only suggests commands for this node if Manual is set.
 	Manual bool `json:"manual,omitempty"`
-	// Planned means that the node has handed over for a clean stop, and isn't overdue: that was
-	// less than 2 min ago, or it is being added back.
+	// Planned means that the node's absence is expected, because it has handed its actives over for
+	// a clean stop. It is set for 2 min after the handover, and while the node is being added back.
+	// At other times, such a node is overdue.
 	Planned bool `json:"planned,omitempty"`
-	// Leaving means that the node is being removed. It only rejoins because its copies may be
-	// needed.
+	// Leaving means that the node is being removed from the cluster. It is only added back because
+	// the cluster may still need its copies.
 	Leaving bool `json:"leaving,omitempty"`
 }
 
@@ -106,13 +113,12 @@ type Incident struct {
 	Nodes []string `json:"nodes"`
 	// Refused is the reason for the latest refusal. It is empty if the nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
-	// Planned means that the failover was part of a handover. Together with Refused, it means that
-	// the handover was declined or incomplete.
+	// Planned means that the failover was part of a handover before a clean stop, rather than a
+	// reaction to a fault. If Refused is set too, the handover was declined or incomplete.
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// The steps that an operator still has to take. This is empty if the
-	// incident is over.
+	// The field ToDo says what an operator still has to do. It is empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 
@@ -150,10 +156,13 @@ const (
 	// RefusedHeld means that the manager refuses to change a bucket, because its nodes have a newer
 	// map than the store.
 	RefusedHeld AutoFailoverRefusal = "held"
-	// RefusedNoMajority means that at least half of the nodes are down, so the manager may be the
-	// one that is cut off.
+	// RefusedNoMajority means that too few nodes are up, so the manager may be the one that is cut
+	// off from the others. More than half of the nodes must be up. If several managers share the
+	// store, exactly half is enough.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
-	// RefusedMaxNodes means that more nodes are down than may be failed over.
+	// RefusedMaxNodes means that the failover would exceed [AutoFailoverSettings].MaxNodes. The
+	// nodes that were failed over automatically since the count was last reset count towards that
+	// limit.
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
 	// RefusedNoCopy means that some vbuckets have no copy on any other node.
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"
@@ -178,8 +187,8 @@ const (
 	RefusedOther AutoFailoverRefusal = "other"
 )
 
-// RefusalOf classifies an error that says why a failover would be refused, or could not be
-// completed.
+// RefusalOf returns the [AutoFailoverRefusal] that matches an error from a failover that was
+// refused or could not be completed. It returns "" for nil.
 func RefusalOf(err error) AutoFailoverRefusal {
 	var unsafe *UnsafeFailover
 	switch {

@@ -8,7 +8,8 @@ import (
 
 // BackupAttempt is what a backup command reports to the manager about one bucket.
 type BackupAttempt struct {
-	// Complete is the UUID of the bucket if its documents were saved, and otherwise empty.
+	// Complete is the bucket's UUID if the backup has saved the bucket's documents. It is empty if
+	// the backup has failed.
 	Complete string `json:"complete,omitempty"`
 	// Error says what went wrong. It is required unless Complete is set.
 	Error string `json:"error,omitempty"`
@@ -24,8 +25,9 @@ type BackupStatus struct {
 	Error  string    `json:"error,omitempty"`
 }
 
-// Restoring marks a cluster into which another cluster's backup has been partly restored. The
-// marker allows the restore to be repeated.
+// Restoring marks a cluster into which another cluster's backup has been partly restored. A restore
+// of a whole cluster is normally refused if the cluster has documents. The mark allows the same
+// restore to be repeated, although its first attempt has left documents there.
 type Restoring struct {
 	// From is the UUID of the cluster that was backed up; empty if no restore is unfinished.
 	From string `json:"from,omitempty"`

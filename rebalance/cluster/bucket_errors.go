@@ -17,7 +17,8 @@ var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 type AdoptIncompleteError struct {
 	Bucket string
 	Nodes  []string
-	// Without are the nodes that the caller had already left out.
+	// Nodes are the nodes that did not answer. Without are the nodes that the caller had already
+	// declared to be gone, with rebalance.AdoptWithout.
 	Without []string
 }
 
@@ -50,7 +51,8 @@ func (e *DocumentsLostError) Error() string {
 	return text
 }
 
-// BucketSizeError means that a node has a bucket of the same name with too few vbuckets.
+// BucketSizeError means that a node already has a bucket of the same name, but with the wrong
+// number of vbuckets.
 type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
@@ -91,7 +93,8 @@ type BucketTakenError struct {
 	UUID string
 	// Cluster is the name of the cluster that owns the node, empty if there is none.
 	Cluster string
-	// Taken is the owner that the engine reports, nil if it reports none.
+	// Taken says which cluster the node's engine belongs to. It is nil if the engine reports no
+	// owner.
 	Taken *NodeTakenError
 }
 
@@ -122,7 +125,9 @@ type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
 	Nodes []string
-	// Exists means that the cluster has a bucket of this name that does not include those nodes.
+	// Exists means that the cluster already has a bucket of this name on other nodes, so that the
+	// conflict is between the cluster's bucket and those on Nodes. Otherwise it is among the
+	// buckets on Nodes.
 	Exists bool
 }
 

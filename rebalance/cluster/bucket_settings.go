@@ -8,15 +8,18 @@ import (
 
 // BucketSettings are a bucket's rules for documents and writes. Since 0.8.
 //
-// When a bucket is created, an empty field gets the default, or the engines' value if the bucket
-// already exists on them. In an edit, an empty field changes nothing. In a status, it means that
-// the store has no value yet.
+// The meaning of an empty field depends on where the settings are used. When a bucket is created,
+// an empty field gets its default, unless the bucket already exists on the engines, in which case
+// it gets the value that they use. In an edit, an empty field changes nothing. In a status, an
+// empty field means that the store has no value for that setting yet.
 //
-// Values other than the defaults keep older releases from opening the store. So they are refused
-// while a standby manager is older than 0.8.
+// Once any bucket has a value other than the default, releases before 0.8 can no longer open the
+// store. So such values are refused while a standby manager runs one of those releases.
 type BucketSettings struct {
-	// MaxTTL limits the expiry of documents whose collection has no limit of its own: a duration,
-	// or none (the default). Engines also apply it to older documents when they build a new copy.
+	// MaxTTL is the longest time that a document may live, unless its collection has a limit of its
+	// own. It is a duration, or "none", which is the default. Setting or lowering it can make
+	// existing documents expire too, because engines apply it to all the documents that they
+	// receive when they build a new copy.
 	MaxTTL Lifetime `json:"max_ttl,omitempty"`
 	// MinDurability raises every write to at least this level: none (the default), majority,
 	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only support the first
@@ -25,9 +28,10 @@ type BucketSettings struct {
 	// Compression says which values are compressed in memory: those that arrive compressed
 	// (passive, the default), all (active) or none (off).
 	Compression string `json:"compression,omitempty"`
-	// TombstoneAge is how long the records of deletions are kept: a duration, or "default", which
-	// is three days. An ephemeral bucket's default is one day, or less in a full cache; "none"
-	// keeps the records for ever.
+	// TombstoneAge is how long engines keep tombstones, the records of deleted documents. It is a
+	// duration, or "default". The default is three days for a persistent bucket. For an ephemeral
+	// bucket it is one day, or less if the bucket is a cache and is full. The value "none" keeps
+	// the tombstones for ever.
 	TombstoneAge Lifetime `json:"tombstone_age,omitempty"`
 	// ConflictResolution decides between versions of a document from different clusters: seqno (the
 	// default) or lww. It cannot be changed once it is recorded in the store.
@@ -38,9 +42,10 @@ type BucketSettings struct {
 // "30d". Some settings also accept "none" or "default".
 type Lifetime string
 
-// ErrExpiryNotConfirmed means that a maximum TTL was not set or lowered, because the bucket may
-// have documents and [BucketEdit].Confirm is not set, or that a rebalance needs
-// [Request].AllowExpiry.
+// ErrExpiryNotConfirmed means that a call was refused because it could make existing documents
+// expire, and the caller has not accepted that. Setting or lowering the maximum TTL of a bucket
+// that may have documents needs [BucketEdit].Confirm. A rebalance whose moves would make documents
+// expire early needs [Request].AllowExpiry.
 var ErrExpiryNotConfirmed = errors.New("this needs confirmation")
 
 // describe lists the fields that are set, with their values.

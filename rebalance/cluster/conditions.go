@@ -3,11 +3,12 @@ package cluster
 // Condition is a state of a whole cluster, for rebalance.Cluster.Unmet and rebalance.Cluster.Await.
 type Condition string
 
-// The conditions. The command shearpin wait has flags of the same names.
+// The conditions. The command "shearpin wait" has flags of the same names.
 const (
-	// Healthy means that all active nodes and their agents are up, and every vbucket has its active
-	// and all replicas, in sync. No durable writes wait for a backfill to reach a disk.
-	// No copy is known to be unreadable.
+	// Healthy means that all active nodes and their agents are up, and that every vbucket has its
+	// active and all its replicas, with the replicas in sync. It also means that no copy is known
+	// to be unreadable, and that no durable writes are held up because a replica has yet to write
+	// its backfill to disk.
 	Healthy Condition = "healthy"
 	// Balanced means that no operation is running or pending, and a rebalance would
 	// have nothing to move.
@@ -27,8 +28,8 @@ type Unmet struct {
 	// VBuckets is the number of affected vbuckets in the bucket; 0 if the reason is not about
 	// individual vbuckets.
 	VBuckets int
-	// Kind is set if the reason is one of [Status].ClientProblems or [BucketStatus].ProblemDetails.
-	// Since 1.3.
+	// Kind is the kind of the problem, if the reason is a [HealthProblem] from
+	// [Status].ClientProblems or [BucketStatus].ProblemDetails. Otherwise it is empty. Since 1.3.
 	Kind ProblemKind
 	// Reason describes the problem in a sentence, whose wording may change.
 	Reason string

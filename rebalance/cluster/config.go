@@ -22,21 +22,25 @@ type Config struct {
 	// Name is the cluster's name, shown to other managers that try to use its nodes. If empty, it
 	// is derived from the cluster's UUID.
 	Name string
-	// Nodes are added to those in the store. If a node is in both, whichever changed last wins: the
-	// configuration, or rebalance.Cluster.EditNode. There must be at least one node in total;
-	// rebalance.Cluster.AddNode adds more.
+	// Nodes are added to the nodes that the store already has. Together they must be at least one
+	// node; rebalance.Cluster.AddNode adds more later.
+	//
+	// If a node has different settings here and in the store, the more recent change wins. So an
+	// edit with rebalance.Cluster.EditNode stays in effect until you change the node's entry here.
 	Nodes []Node
-	// KeepRemoved keeps a node out of the cluster after rebalance.Cluster.RemoveNode, even if Nodes
-	// still lists it, until its entry in Nodes changes. Without KeepRemoved, such nodes are added
-	// again.
+	// KeepRemoved decides what happens to a node that was removed with
+	// rebalance.Cluster.RemoveNode, but is still listed in Nodes. By default, that node is added
+	// again. With KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
 	KeepRemoved bool
-	// NodesOnlySeed uses Nodes only to seed a new cluster: Nodes is ignored if the store has ever
-	// had a bucket, and always by rebalance.Cluster.Reconfigure. Set it if there are standby
-	// managers, whose Nodes may be outdated by the time they become leader.
+	// NodesOnlySeed means that the field Nodes is only used to set up a new cluster. rebalance.Open
+	// then ignores Nodes if the store has ever had a bucket, and rebalance.Cluster.Reconfigure
+	// always ignores it. Set NodesOnlySeed if there are standby managers, because a standby's list
+	// of nodes may be outdated by the time that it becomes the leader.
 	NodesOnlySeed bool
-	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. It is
-	// needed to check for room on real engines whose agents don't measure their disks. If there is
-	// a measurement too, the lower figure counts.
+	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. Before
+	// a rebalance, the manager uses it to check that the nodes have room for their new copies. Real
+	// engines don't report their free space, so that check needs either this field or an agent that
+	// measures the disk. If both are available, the lower figure counts.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials
@@ -62,25 +66,34 @@ type Config struct {
 	// still be running after the cluster is closed. Nil means the system's resolver, unless Dial is
 	// set, in which case Dial receives unresolved names.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
-	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost
-	// when the cluster is closed. An in-memory store is not enough for nodes with agents, because
-	// agents accept a new manager only if it has the previous manager's state. With a
-	// [store.Leased] every node needs an agent, and the cluster shuts down when the lease is lost.
+	// Store keeps the manager's state, such as the members and the maps. The caller closes it.
+	//
+	// Nil means an in-memory store that is lost when the cluster is closed. An in-memory store is
+	// not enough for nodes with agents, because agents accept a new manager only if it has the
+	// previous manager's state.
+	//
+	// If the store is a [store.Leased], every node needs an agent, and the manager stops when it
+	// loses the lease.
 	Store store.Store
-	// DivergedFolder is where the changes of diverged copies are saved before the copies are
-	// deleted, for nodes without an agent. If it is empty, those changes are not saved. An agent
-	// saves them next to its state file.
+	// DivergedFolder is where the manager saves the changes that only a diverged copy has, before
+	// it deletes that copy. It applies to nodes without an agent. If it is empty, the changes of
+	// those nodes are not saved. A node's agent saves such changes itself, next to its state file.
 	DivergedFolder string
 	// Supersede makes the nodes' agents follow this manager even if its store may be older than the
-	// last manager's, for example because it is a copy of the file. As after store.Restore, the
-	// manager changes no bucket until it has checked whether the bucket's nodes have a newer map;
-	// see rebalance.Cluster.Adopt.
+	// previous manager's store, for example because it is a copy of that store's file. Without
+	// Supersede, the agents refuse such a manager.
+	//
+	// The store is then treated as if it had been restored with store.Restore: the manager changes
+	// no bucket until it has checked whether the bucket's nodes have a newer map. If they do, call
+	// rebalance.Cluster.Adopt.
 	Supersede bool
 	// Log gets one line per state change; nil discards them. Its handler must not block, because
 	// the work that logs a line waits for it.
 	Log *slog.Logger
-	// Metrics registers the metrics of docs/monitoring.md while the cluster is open; nil means
-	// none. Clusters that share a registerer need prometheus.WrapRegistererWith to tell them apart.
+	// Metrics is where the cluster registers its metrics, for as long as it is open.
+	// docs/monitoring.md lists them. Nil means no metrics. If several clusters share a registerer,
+	// wrap it with prometheus.WrapRegistererWith, to give each cluster's metrics a label of their
+	// own.
 	Metrics prometheus.Registerer
 	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are
 	// then actors in it, and the events of the cluster, its replications and its supervisors appear
@@ -91,10 +104,11 @@ type Config struct {
 	ActorSystem *actor.ActorSystem
 	// Limits sets timeouts and concurrency limits.
 	Limits Limits
-	// Connections is the number of DCP connections per pair of nodes and bucket, 1 to
+	// Connections is how many DCP connections replicate one bucket from one node to another, 1 to
 	// 64; 0 means 1.
 	Connections int
-	// Verify compares new copies with the active before a vbucket switches over.
+	// Verify selects how a rebalance compares each new copy with the active, before the vbucket
+	// switches to its new chain. By default, nothing is compared.
 	Verify Verification
 	// VerifyInterval is how often the documents of each vbucket's copies are compared in the
 	// background; 0 means never, and a week is recommended. [BucketStatus].Comparison has the
@@ -114,10 +128,11 @@ type Config struct {
 	// that. Settings from rebalance.Cluster.SetAutoFailover take precedence until this field
 	// changes.
 	AutoFailover AutoFailoverSettings
-	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1 000 000; 0 means 20
-	// 000, which take about 10 MB.
+	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1,000,000. 0 means 20,000
+	// events, which take about 10 MB.
 	EventLog int
-	// Seed makes generated maps reproducible.
+	// Seed is the seed for the random choices between equally good maps. With the same seed and the
+	// same cluster, the manager generates the same maps.
 	Seed uint64
 }
 
@@ -149,18 +164,22 @@ type Limits struct {
 	Move MoveLimits
 	// Schedule bounds how many moves run at once.
 	Schedule schedule.Limits
-	// Grace is how long a new epoch waits for outstanding commands of older epochs. After that, the
-	// connections of those commands are closed. Default 5 s.
+	// Grace is how long a rebalance, failover or repair waits for commands that earlier operations
+	// on the bucket have left unanswered. After that time, the connections of those commands are
+	// closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is how long all bucket workers together may take to accept a new epoch. Default 30 s.
-	// The actual timeout is never less than [dcp.Limits.PrepareTime], so that abandoned takeovers
-	// can be fenced.
+	// Prepare is how long a rebalance, failover or repair may take to announce its epoch on all
+	// nodes of a bucket. An epoch is the number that lets nodes refuse the commands of earlier
+	// operations. Default 30 s.
+	//
+	// The actual timeout is never less than [dcp.Limits.PrepareTime], so that there is enough time
+	// to close the connections of takeovers that an earlier operation has abandoned.
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
-	// Apply is how long a node may take for one phase of a repair. Default 5 min. If Apply is left
-	// at zero, saving diverged changes may take longer, and only times out after 5 min without
-	// progress.
+	// Apply is how long a node may take for one phase of a repair. Default 5 min. Saving the
+	// changes of diverged copies is such a phase. If you set Apply, it limits the total time for
+	// saving. If you leave it at zero, saving only times out after 5 min without progress.
 	Apply time.Duration
 	// Ready is how long a node may take to create a bucket and load it. By default there is no
 	// overall limit, and the wait only times out after 60 s without progress.
@@ -168,8 +187,9 @@ type Limits struct {
 	// Stop is how long a rebalance that is being stopped may wait for moves that have already begun
 	// to switch to the new chain. Default 8 s.
 	Stop time.Duration
-	// Frozen is how long a node may leave requests unanswered and send nothing on any connection
-	// before it counts as down. Default 5 s. The minimum is 1 s, or 3 s for nodes with agents.
+	// Frozen is how long a node may be completely silent before it counts as down. Silent means
+	// that the node answers no request, and sends nothing on any connection. Default 5 s. The
+	// minimum is 1 s, or 3 s for nodes with agents.
 	Frozen time.Duration
 	// Stuck is how long a rebalance may make no progress before it is reported as stuck. A stuck
 	// rebalance keeps running, unless a step exceeds its own timeout. Default 30 min.
@@ -220,8 +240,9 @@ type Management struct {
 	// Disabled turns the port off. Maps then advertise port 8091 on each node (18091 with TLS), and
 	// another program has to serve that port.
 	Disabled bool
-	// External is the host:port for clients that use the external addresses of the nodes; empty
-	// means the same address as for other clients.
+	// External is the host:port of the management port as it is advertised to clients that use the
+	// nodes' external addresses: see [Node].External. If it is empty, those clients are given the
+	// same address as all others.
 	External string
 	// Listener is used instead of Listen, for example on an in-memory network. The cluster
 	// closes it.
@@ -245,26 +266,33 @@ func (e *ManagementError) Unwrap() error { return e.Err }
 // MoveLimits say how long each step of a move may go without progress. A zero field
 // means its default.
 type MoveLimits struct {
-	// Backfill is the timeout for a backfill. Any change of the producer's estimate, of the
-	// estimate's status or of a seqno counts as progress. Default 2 min.
+	// Backfill is the timeout for a backfill. The producer, which is the node that sends the
+	// documents, reports an estimate of how many items are left, and a status for that estimate.
+	// Any change of the estimate, of its status or of a seqno counts as progress. Default 2 min.
 	Backfill time.Duration
 	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as
 	// progress. Default 2 min.
 	Persistence time.Duration
 	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress.
-	// The replication itself has a stricter timeout; this one catches a lost response, and a
-	// producer that stays short of memory. Default 2 min.
+	// Default 2 min.
+	//
+	// The replication has a stricter timeout of its own, which usually fires first. This timeout
+	// covers the cases in which the replication's response is lost, or the old active stays short
+	// of memory.
 	Takeover time.Duration
-	// State is the timeout for a state change, a deletion, or the commit of a chain. Default 2 min.
+	// State is the timeout for changing the state of a copy, for deleting a copy, and for writing a
+	// vbucket's new chain to the store. Default 2 min.
 	State time.Duration
-	// Stream is the timeout for opening or closing a stream. The replication itself has stricter
-	// timeouts; this one catches a lost response, and a producer that stays short of memory.
-	// Default 11 min.
+	// Stream is the timeout for opening or closing a stream. Default 11 min.
+	//
+	// The replication has stricter timeouts of its own, which usually fire first. This timeout
+	// covers the cases in which the replication's response is lost, or the node that sends the
+	// stream stays short of memory.
 	Stream time.Duration
-	// Missing is how long a producer may report that a connection or stream does not exist, as
-	// happens right after connecting. Default 10 s.
+	// Missing is how long a move tolerates that the sending node doesn't know the move's connection
+	// or stream. That is normal for a moment after connecting. Default 10 s.
 	Missing time.Duration
-	// CaughtUp is how many items may still be missing when a backfill counts as done; the takeover
-	// transfers the rest. Default 1000.
+	// CaughtUp is not a timeout, but a number of items. A backfill counts as done when the new copy
+	// lacks fewer than this many items; the takeover transfers the rest. Default 1000.
 	CaughtUp uint64
 }

@@ -64,7 +64,8 @@ type SavedChanges struct {
 	Node   string `json:"node"`
 	// Changes is the number of saved document versions and deletions.
 	Changes int `json:"changes"`
-	// Whole means that copies were saved in full, because an operator kept others. Since 0.9.
+	// Whole means that entire copies were saved, rather than just their diverged changes. That
+	// happens when an operator replaces those copies with rebalance.Cluster.KeepCopy. Since 0.9.
 	Whole bool `json:"whole,omitempty"`
 	// Partial means that documents are missing, because a copy was unreadable. Since 1.0.
 	Partial bool `json:"partial,omitempty"`
@@ -95,8 +96,9 @@ func (s SavedChanges) String() string {
 type KeptPromotion struct {
 	// Node is the node that has the diverged copies.
 	Node string `json:"node"`
-	// VBuckets selects the copies to promote. If it is empty, a copy is selected if it has more
-	// unique changes than its active does.
+	// VBuckets selects the copies to promote. If it is empty, the promotion selects each diverged
+	// copy that is ahead of its active, meaning that more changes exist only on that copy than only
+	// on the active.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 	// Confirm must be set, because the promotion hides from clients all changes that only the
 	// current actives have.

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// RemoteError stands in for an error whose original type was not preserved.
+// RemoteError takes the place of an error that has come from another process, such as an agent, if
+// the error's original type could not be preserved.
 type RemoteError struct {
 	// Text is the whole error text, including the causes.
 	Text   string
@@ -34,12 +35,13 @@ var (
 	ErrRebalanceRunning = errors.New("a rebalance is running")
 	// ErrFailoverRunning means that a failover has to end first.
 	ErrFailoverRunning = errors.New("a failover is running")
-	// ErrMembersChanging means that a change of members has to finish first. Flushes, deletions and
-	// promotions count as such changes. Calls wait up to a minute for them before they fail.
+	// ErrMembersChanging means that a change of members has to finish first. Flushing or deleting a
+	// bucket and promoting a copy count as such changes too. These changes are usually short, so a
+	// call waits up to a minute for them before it fails with this error.
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
-	// ErrExists means that the name of a new node, bucket, user, scope or collection is taken. The
-	// error also matches [ErrUserExists] for a user, store.ErrConflict for a bucket, and
-	// [ErrInvalidSetting] for the others. Since 1.2.
+	// ErrExists means that the name of a new node, bucket, user, scope or collection is taken. Such
+	// an error always matches a second sentinel too: [ErrUserExists] for a user, store.ErrConflict
+	// for a bucket, and [ErrInvalidSetting] for a node, scope or collection. Since 1.2.
 	ErrExists = errors.New("already exists")
 	// ErrNoNodesLeft means that a failover or a removal would leave no node that can hold data.
 	ErrNoNodesLeft = errors.New("no node would be left")
@@ -49,23 +51,28 @@ var (
 	ErrNotRunning = errors.New("the rebalance is no longer running")
 	// ErrClosed means that the cluster or agent has been closed, or has stopped by itself.
 	ErrClosed = errors.New("cluster is closed")
-	// ErrForeignStore means that a store has neither the cluster's name nor any of its nodes.
+	// ErrForeignStore means that the store seems to belong to another cluster: the cluster that it
+	// describes has neither the configured name nor any of the configured nodes.
 	ErrForeignStore = errors.New("the store belongs to another cluster")
-	// ErrSteppingDown means that the manager has stopped because it can't do its work, so that a
-	// standby can lead. Close it and its store, and open them again to become a standby.
+	// ErrSteppingDown means that the manager has stopped because it can't do a leader's work, and
+	// wants a standby to take over. To rejoin as a standby, close the manager and its store, and
+	// open both again.
 	ErrSteppingDown = errors.New("stepping down")
 	// ErrUnknownNode means that the cluster has no such node.
 	ErrUnknownNode = errors.New("unknown node")
-	// ErrMapChanged means that a chain was changed concurrently.
+	// ErrMapChanged means that an operation could not change a vbucket's chain, because something
+	// else has changed that chain in the meantime.
 	ErrMapChanged = errors.New("the map has changed in the meantime")
 )
 
 // describedProblems is how many problems an error text lists.
 const describedProblems = 4
 
-// RebalanceError says which bucket a rebalance failed in. If a bucket is refused to protect its
-// data, as with [LostVBuckets], the others are still rebalanced. The error then names the first
-// bucket that was refused, and wraps the errors of all of them.
+// RebalanceError is the error of a failed rebalance, and says in which bucket it failed.
+//
+// A rebalance may refuse to move a bucket in order to protect that bucket's data, as with
+// [LostVBuckets]. It then still rebalances the other buckets. In that case, the error names the
+// first bucket that was refused, and wraps the errors of all refused buckets.
 type RebalanceError struct {
 	// Bucket is empty if the rebalance failed outside of any bucket.
 	Bucket string
@@ -239,8 +246,9 @@ func (e *NodesError) Unwrap() []error {
 	return errs
 }
 
-// EstimateError means that a backfill cannot be tracked: its producer reports a status that says
-// nothing about progress.
+// EstimateError means that a move has failed because it can't tell how far its backfill has got.
+// The move asks the producer, which sends the documents, for an estimate of the items that are
+// left. The producer has answered with a status that says nothing about progress.
 type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
@@ -289,7 +297,8 @@ func (e *ActiveCopy) Error() string {
 	return fmt.Sprintf("refused to delete the copy of vb %d: it is active", e.VB)
 }
 
-// Leftovers means that a bucket still differed from its map at the end of a rebalance.
+// Leftovers means that at the end of a rebalance, a bucket's copies or streams on the nodes were
+// not as the bucket's map requires.
 type Leftovers struct {
 	// Problems has one line per difference, sorted.
 	Problems []string
@@ -375,9 +384,10 @@ func Causes(err error) []string {
 	return causes
 }
 
-// coversCauses reports whether err rewords the errors that it wraps, but still ends with the root
-// cause's text. Listing the wrapped errors would then add nothing: to a reader, "connection
-// refused" is one cause, however many layers the standard library wraps it in.
+// coversCauses reports whether err's text already covers all the errors that it wraps. That is so
+// if err rewords those errors, but its text still ends with the text of the root cause. Listing the
+// wrapped errors would then add nothing: to a reader, "connection refused" is one cause, however
+// many layers the standard library wraps it in.
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false
@@ -446,7 +456,8 @@ func listProblems[T any](problems []T, text func(T) string) string {
 // VerifyError means that a new copy differs from its active. The vbucket has not switched to the
 // new chain, so nothing is lost.
 type VerifyError struct {
-	VB             uint16
+	VB uint16
+	// Active is the node with the active, and Copied is the node with the new copy.
 	Active, Copied string
 	// Why says what differs.
 	Why string
@@ -469,9 +480,12 @@ func (e *NodeRestartedError) Error() string {
 	return fmt.Sprintf("the engine of node %q was restarted", e.Node)
 }
 
-// LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may
-// still have their data. First add those nodes back, or remove them from the cluster. FailedOver is
-// empty if the only obstacle is that no operator has asked for the rebalance.
+// LostVBuckets means that a rebalance has refused to move a bucket, because it would have to
+// recreate lost vbuckets as empty ones.
+//
+// If the field FailedOver lists nodes, those nodes may still have the data. First add them back, or
+// remove them from the cluster to accept the loss. If FailedOver is empty, the rebalance was an
+// automatic one, and an operator has to start a rebalance to accept the loss.
 type LostVBuckets struct {
 	Bucket string
 	// VBs is sorted and not empty.

@@ -15,14 +15,14 @@ type LoggedEvent struct {
 	// Seq numbers the events of this cluster from 1. A gap means that the reader was too slow and
 	// has missed events.
 	Seq uint64
-	// Type names the kind of event. It is the name that ns_server uses, if ns_server
-	// has such an event.
+	// Type names the kind of event. If ns_server, the cluster manager of Couchbase Server, has an
+	// equivalent event, Type is the name that ns_server uses.
 	Type string
 	At   time.Time
 	// Run is the rebalance that the event belongs to.
 	Run    string
 	Bucket string
-	// HasVB means that the event is about one vbucket.
+	// HasVB means that the event is about one vbucket, whose number is in VB.
 	HasVB bool
 	VB    uint16
 	// Node is the node on which the event happened. For a replication, Node is the consumer and
@@ -30,7 +30,8 @@ type LoggedEvent struct {
 	Node, Producer string
 	// Nodes lists all nodes involved.
 	Nodes []string
-	// Keep, Eject, Failed and Delta are the nodes of a rebalance as in [ReportNodes].
+	// Keep, Eject, Failed and Delta list the nodes of a rebalance. They have the same meaning as
+	// the fields of [ReportNodes].
 	Keep, Eject, Failed, Delta []string
 	// Before and After are a vbucket's old and new chain.
 	Before, After vbmap.Chain
@@ -46,7 +47,7 @@ type LoggedEvent struct {
 	// Count is a number whose meaning depends on the type.
 	Count int
 	// Who is the caller that asked for a change, From is where the command came from, and What is
-	// the command. Reason says why.
+	// the command. The caller's reason for the change is in the field Reason.
 	Who, From, What string
 	// Role says which connection of a replication crashed first: "consumer" or "producer".
 	Role string
@@ -162,13 +163,14 @@ type (
 	// RebalanceStarted is published when a rebalance is accepted.
 	RebalanceStarted struct {
 		ID string
-		// RetryOf is as in [Report].
+		// RetryOf is the ID of the original rebalance, if this rebalance retries or continues it.
 		RetryOf string
 		At      time.Time
 		// Who and Reason say who asked for the rebalance, and why.
 		Who, Reason string
 	}
-	// RebalanceEnded is published when the report is complete.
+	// RebalanceEnded is published when a rebalance has ended, whatever its outcome, and its report
+	// is complete.
 	RebalanceEnded struct{ Report Report }
 	// MoveStarted is published when the move of a vbucket begins.
 	MoveStarted struct {
@@ -218,9 +220,10 @@ type (
 	MaintenanceStarted struct{ Maintenance Maintenance }
 	// MaintenanceEnded is published when a maintenance window ends.
 	MaintenanceEnded struct{ At time.Time }
-	// Audit is one entry of the audit log: a command to change something, after it has been carried
-	// out or refused. The program that accepts commands for the cluster publishes an Audit to add
-	// the command to the event log.
+	// Audit is one entry of the audit log: it describes a command to change something, after that
+	// command has been carried out or refused. The cluster doesn't publish this event itself. If
+	// your program accepts commands for the cluster, it can publish an Audit on the cluster's event
+	// bus to add a command to the event log.
 	Audit struct {
 		// Who is the caller, From is where the command came from, and What is the command itself.
 		Who, From, What string
@@ -270,7 +273,8 @@ type (
 		ID, Bucket string
 		At         time.Time
 	}
-	// BucketRebalanceEnded is published when the bucket is done. Err is nil on success.
+	// BucketRebalanceEnded is published when the rebalance has finished with a bucket. Err is nil
+	// on success.
 	BucketRebalanceEnded struct {
 		ID, Bucket string
 		Err        error
@@ -281,8 +285,8 @@ type (
 	MoveStepped struct {
 		Bucket string
 		VB     uint16
-		// From and To are the old and the new active; From is empty if there was none. Build are
-		// the nodes that get a copy.
+		// From and To are the old and the new active; From is empty if there was none. Build lists
+		// the nodes on which the move builds a new copy.
 		From, To string
 		Build    []string
 		Step     Step
@@ -299,19 +303,20 @@ type (
 		Before, After vbmap.Chain
 		At            time.Time
 	}
-	// TargetSet is published when a bucket gets a fast-forward map. Moves is how many chains differ
-	// from the current map.
+	// TargetSet is published when a bucket gets a fast-forward map, which is the map that a
+	// rebalance is working towards. Moves is how many of its chains differ from the current map.
 	TargetSet struct {
 		Bucket string
 		Moves  int
 		At     time.Time
 	}
-	// TargetReset is published when the fast-forward map is removed.
+	// TargetReset is published when a bucket's fast-forward map is removed. See [TargetSet].
 	TargetReset struct {
 		Bucket string
 		At     time.Time
 	}
-	// VBucketStateSet is published when a node has confirmed the state of a copy.
+	// VBucketStateSet is published when a node has confirmed a command that sets the state of one
+	// of its copies, for example to active or replica.
 	VBucketStateSet struct {
 		Bucket, Node string
 		VB           uint16
@@ -376,7 +381,7 @@ type (
 		// Who and Reason say who asked for the failover, and why.
 		Who, Reason string
 	}
-	// FailoverEnded is published when the report is complete.
+	// FailoverEnded is published when a failover has ended, and its report is complete.
 	FailoverEnded struct{ Report FailoverReport }
 )
 

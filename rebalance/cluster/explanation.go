@@ -32,8 +32,8 @@ type Explanation struct {
 // ExplainedCopy is a copy of a vbucket as its node describes it.
 type ExplainedCopy struct {
 	Node string `json:"node"`
-	// Role is the copy's role in the map: active, replica, or empty for none. Next is
-	// its role in Target.
+	// Role is the copy's role in the current map: "active", "replica", or empty if the copy isn't
+	// in the chain. Next is the role that it will have in the chain [Explanation].Target.
 	Role string `json:"role,omitempty"`
 	Next string `json:"next,omitempty"`
 	// Error says why the node could not describe the copy: the node does not answer, or does not

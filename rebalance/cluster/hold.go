@@ -24,8 +24,8 @@ func leftAlone(vb uint16, h hold) string {
 	return fmt.Sprintf("vb %d is left alone: %s", vb, h.cause())
 }
 
-// WaitingForNodes means that nodes did not answer, and one of them may have the only active copy,
-// or the only data.
+// WaitingForNodes means that a vbucket is left unchanged because some nodes did not answer. One of
+// those nodes may have the vbucket's only active copy, or its only data.
 type WaitingForNodes struct {
 	VB uint16
 	// Nodes is sorted.
@@ -70,7 +70,8 @@ func (e *IncompleteCopies) cause() string {
 	return fmt.Sprintf("its copies on %s may lack %s", strings.Join(e.Nodes, ", "), PossibleLoss{Since: e.Since}.changes())
 }
 
-// HistoryNeeded means that a decision needs failover logs that could not be read.
+// HistoryNeeded means that a vbucket is left unchanged because the failover logs of some of its
+// copies could not be read. The manager needs those logs to compare the histories of the copies.
 type HistoryNeeded struct {
 	VB uint16
 	// Nodes are in no particular order.
@@ -83,12 +84,14 @@ func (e *HistoryNeeded) cause() string {
 	return fmt.Sprintf("failover logs of %s are needed", strings.Join(e.Nodes, ", "))
 }
 
-// Conflict means that no copy has all the data, so that any choice would lose acknowledged writes.
-// rebalance.Cluster.Promote makes the choice. Until then the vbucket cannot be moved.
+// Conflict means that no copy of a vbucket has all its data, so that making any of them active
+// would lose acknowledged writes. An operator has to choose a copy with rebalance.Cluster.Promote.
+// Until then the vbucket cannot be moved.
 type Conflict struct {
 	Bucket string
 	VB     uint16
-	// Copies are the conflicting copies, ordered by most durable writes, then by most writes.
+	// Copies are the conflicting copies. The copy with the most durable writes comes first. Among
+	// copies that are equal in that, the one with the most writes comes first.
 	Copies []ConflictingCopy
 }
 
@@ -137,10 +140,10 @@ func (e *OrphanedData) cause() string {
 	return fmt.Sprintf("its only data is on %s, which is not in its chain", strings.Join(e.Nodes, ", "))
 }
 
-// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents
-// are missing, and it is impossible to tell which. To accept the loss, set
-// [FailoverRequest].AllowUnsafe and fail over the nodes that had the data. If those nodes are up
-// again, use Cluster.Promote.
+// HalfBuilt means that the only copies left of a vbucket were still receiving their first snapshot.
+// Documents are missing from these copies, and it is impossible to tell which. To accept the loss,
+// fail over the nodes that had the data, with [FailoverRequest].AllowUnsafe set. If those nodes are
+// up again, use rebalance.Cluster.Promote instead.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.
@@ -168,8 +171,10 @@ func (e *NoData) cause() string {
 // HoldKind is a short code for the reason why the janitor left a vbucket unchanged.
 type HoldKind string
 
-// The kinds of holds. The details are in the matching error: [Conflict], [UnknownVBucket],
-// [WaitingForNodes], [OrphanedData] and [NoData].
+// The kinds of holds. Each kind stands for an error that has the details: HeldConflict for
+// [Conflict], HeldUnknown for [UnknownVBucket], HeldWaiting for [WaitingForNodes] or
+// [HistoryNeeded], HeldOrphaned for [OrphanedData], and HeldLost for [NoData]. HeldOther stands for
+// any other error.
 const (
 	HeldConflict HoldKind = "conflict"
 	HeldUnknown  HoldKind = "unknown"

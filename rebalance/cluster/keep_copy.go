@@ -7,14 +7,16 @@ import (
 
 // CopyChoice names the copies to keep, for rebalance.Cluster.KeepCopy. Since 0.9.
 type CopyChoice struct {
-	// Node has the copies to keep.
+	// Node is the node whose copies are to be kept.
 	Node string `json:"node"`
-	// VBuckets must not be empty.
+	// VBuckets lists the vbuckets to which the choice applies. It must not be empty.
 	VBuckets []uint16 `json:"vbuckets"`
-	// Confirm accepts that the other copies are replaced.
+	// Confirm accepts that the other copies of these vbuckets are deleted, and rebuilt from the
+	// chosen ones.
 	Confirm bool `json:"confirm,omitempty"`
-	// AllowLoss accepts that the copy to keep loses its unreadable documents, and that copies which
-	// have left the chain are given up, although they may be right. Since 1.0.
+	// AllowLoss accepts two kinds of loss. If a chosen copy has unreadable documents, those
+	// documents are deleted. If a copy that has left the chain may be the right one, that copy is
+	// given up. Since 1.0.
 	AllowLoss bool `json:"allow_loss,omitempty"`
 }
 
@@ -22,26 +24,32 @@ type CopyChoice struct {
 // [CopyChoice].AllowLoss. Since 1.1.
 type DeletedDocuments struct {
 	Bucket string `json:"bucket"`
-	// Node has the copies that were kept.
+	// Node is the node whose copies were kept, and from which the documents were deleted.
 	Node      string `json:"node"`
 	Documents int    `json:"documents"`
 	// Machine and Folder say where the keys were saved, as in [SavedChanges].
 	Machine string `json:"machine"`
 	Folder  string `json:"folder"`
-	// Keys has the path of each file in Folder, by the SCOPE.COLLECTION whose keys it lists.
+	// Keys lists the files in Folder that have the keys of the deleted documents. There is one file
+	// for each collection. The map's key is the collection's name, as SCOPE.COLLECTION, and its
+	// value is the path of the file.
 	Keys map[string]string `json:"keys"`
-	// Copies are the saved copies that may have the documents, newest first.
+	// Copies lists saved copies from which the deleted documents could perhaps be restored, newest
+	// first.
 	Copies []SavedChanges `json:"copies,omitempty"`
 	At     time.Time      `json:"at"`
 }
 
-// ErrCopiesInDoubt means that a step was refused, because it could replace a good copy with a bad
-// one. rebalance.Cluster.KeepCopy ends the doubt. Since 1.0.
+// ErrCopiesInDoubt means that a step was refused because the copies of a vbucket differ or are
+// unreadable, and the step could replace a good copy with a bad one. To resolve that, choose the
+// right copy with rebalance.Cluster.KeepCopy. Since 1.0.
 var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 
 // ErrChoiceNotConfirmed means that [CopyChoice].Confirm is not set. The error that wraps it says
 // what would happen.
 var ErrChoiceNotConfirmed = errors.New("this needs confirmation")
 
-// ErrNotInSync means that the chosen copy could not be shown to have all changes of its active.
+// ErrNotInSync means that rebalance.Cluster.KeepCopy was refused, because a replica could not be
+// shown to have all the changes of its active. That may be the chosen copy, or another copy of the
+// same vbucket.
 var ErrNotInSync = errors.New("may not be in sync")

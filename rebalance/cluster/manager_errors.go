@@ -22,8 +22,8 @@ type NodeTakenError struct {
 	Node string
 	// Cluster is the other cluster's name, empty if it is not known.
 	Cluster, UUID string
-	// Left means that the node used to belong to this cluster, and the other cluster has taken it
-	// over in a recovery or an adoption.
+	// Left means that the node used to belong to this manager's cluster. The other cluster has
+	// taken the node over, by a recovery or an adoption, and has replaced this cluster.
 	Left bool `json:",omitempty"`
 	// CouchbaseServer means that Couchbase Server manages the node, which can't be adopted.
 	CouchbaseServer bool `json:",omitempty"`
@@ -105,7 +105,8 @@ type StoreOlderError struct {
 	// in a map.
 	Published, Stored store.Version
 	VB                uint16
-	// Rival means that another manager replicates the bucket.
+	// Rival means that another manager is running, and replicates the bucket. The newer state is
+	// then that manager's work.
 	Rival bool
 }
 
@@ -144,7 +145,8 @@ func (e *StoreUnconfirmedError) Error() string {
 // swapped addresses. rebalance.Cluster.EditNodes corrects that.
 type ExchangedNodesError struct {
 	Bucket string
-	// Addrs are the nodes' actual addresses, by node name, empty for a node that was not found.
+	// Addrs has the address at which each affected node was actually found, by node name. The
+	// address is empty for a node that was not found anywhere.
 	Addrs map[string]string
 }
 

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// AgentStatus is what an agent reports about its managers.
+// AgentStatus is what an agent reports about itself and its contact with a manager.
 type AgentStatus struct {
 	Node string `json:"node"`
 	// Cluster is the UUID of the cluster that the agent belongs to, empty until the
@@ -84,8 +84,9 @@ type NodeEdit struct {
 	SystemPort *int `json:"system_port,omitempty"`
 }
 
-// AnotherEngineError means that a node's new address was refused, because a different node's KV
-// engine listens there.
+// AnotherEngineError means that a node's new address was refused, because the KV engine there is
+// not that node's engine. For example, the engine at the new address lacks the node's data, or the
+// node's engine still answers at the old address. The field Why has the reason.
 type AnotherEngineError struct{ Node, Addr, Why string }
 
 func (e *AnotherEngineError) Error() string {
@@ -98,7 +99,7 @@ type NodeState string
 // The states of a node.
 const (
 	// NodeUnknown means that it is too early to tell: the manager has just started, the node has
-	// just been added, or its name is [NodeUnresolved].
+	// just been added, or the node's host name could not be resolved yet (see [NodeUnresolved]).
 	NodeUnknown NodeState = "unknown"
 	NodeUp      NodeState = "up"
 	NodeDown    NodeState = "down"
@@ -171,7 +172,8 @@ type NodeStatus struct {
 	Disk    NodeDisk   `json:"disk"`
 	// Machine is nil unless the node has an agent that reports on its machine.
 	Machine *NodeMachine `json:"machine,omitempty"`
-	// Connections is zero unless the engine has reported its limits.
+	// Connections describes the engine's connections and their limits. It is zero unless the engine
+	// has reported those limits.
 	Connections NodeConnections `json:"connections,omitzero"`
 	// OpsPerSecond is the rate of client reads, writes and deletions. It may be a few seconds old.
 	OpsPerSecond uint64 `json:"ops_per_second,omitempty"`
@@ -194,8 +196,9 @@ const (
 	AgentRefused AgentState = "refused"
 )
 
-// Gone reports whether the node is down and may never return. It is false for problems that only
-// need a corrected setting or a little time.
+// Gone reports whether the node is down and may never return, because it refuses connections or
+// doesn't answer at all. It is false if the node is down for a reason that only needs a corrected
+// setting or a little time, such as a wrong password or a warmup.
 func (s NodeStatus) Gone() bool {
 	return s.State == NodeDown &&
 		(s.Problem == NodeRefused || s.Problem == NodeUnreachable || s.Problem == NodeFrozen || s.Problem == NodeNoAgent)
@@ -263,7 +266,8 @@ type NodeDownError struct {
 	// Problem and Reason are as in the node's [NodeStatus].
 	Problem NodeProblem
 	Reason  string
-	// Err is the resulting failure, nil if nothing was tried. It is not part of the error's text.
+	// Err is the error with which the operation failed because of the node. It is nil if the
+	// operation was refused without being tried. It is not part of this error's text.
 	Err error
 }
 

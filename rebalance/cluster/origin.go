@@ -15,8 +15,9 @@ type Origin struct {
 
 type originKey struct{}
 
-// WithOrigin returns a context for calling methods of rebalance.Cluster on someone else's behalf.
-// The origin takes precedence over Who and Reason of a [Request] or [FailoverRequest].
+// WithOrigin returns a context that says who is asking for a change, and why. Pass that context to
+// the methods of rebalance.Cluster when you call them on someone else's behalf. The origin takes
+// precedence over the fields Who and Reason of a [Request] or [FailoverRequest].
 func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return context.WithValue(ctx, originKey{}, origin)
 }

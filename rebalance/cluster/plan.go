@@ -40,7 +40,8 @@ type PlannedNode struct {
 type BucketPlan struct {
 	Name string `json:"name"`
 	UUID string `json:"uuid"`
-	// Digest identifies the map and the number of replicas that the plan starts from.
+	// Digest is a checksum of the bucket's map and its number of replicas at the time of planning.
+	// A rebalance uses it to detect that the plan no longer fits.
 	Digest string `json:"digest"`
 	// Servers are the nodes that hold the bucket now.
 	Servers []string `json:"servers"`
@@ -76,10 +77,11 @@ type PlannedMove struct {
 	New  vbmap.Chain `json:"new"`
 	// Items counts the documents in the active, nil if its node did not answer.
 	Items *uint64 `json:"items,omitempty"`
-	// Files lists the nodes whose new copies will be built by copying files. If the bucket is set
-	// to [CopyFiles], NoFiles gives the reason for each new copy that will use DCP instead. The
-	// rebalance decides again when it reaches the bucket.
-	Files   []string          `json:"files,omitempty"`
+	// Files lists the nodes whose new copies are expected to be built by copying files. This is
+	// only a forecast: the rebalance decides again when it reaches the bucket.
+	Files []string `json:"files,omitempty"`
+	// NoFiles says, by node, why a new copy is expected to be built over DCP although the bucket is
+	// set to [CopyFiles].
 	NoFiles map[string]string `json:"no_files,omitempty"`
 }
 

@@ -32,12 +32,15 @@ const (
 const (
 	// ProblemRepair means that a step of the janitor's last run has failed.
 	ProblemRepair ProblemKind = "repair"
-	// ProblemHold means that the janitor's last run has found the bucket held.
+	// ProblemHold means that the janitor's last run could not change the bucket, because the
+	// bucket's nodes have, or may have, newer state than the store.
 	ProblemHold ProblemKind = "hold"
 	// ProblemSettings means that engines run the bucket with other settings than the stored ones.
 	ProblemSettings ProblemKind = "settings"
-	// ProblemTombstones means that tombstones or durable writes fill an ephemeral bucket's memory.
+	// ProblemTombstones means that an ephemeral bucket has little room for documents, because its
+	// memory is filled with tombstones, or with durable writes that can't be evicted yet. Both stay
+	// in memory for [BucketSettings].TombstoneAge.
 	ProblemTombstones ProblemKind = "tombstones"
-	// ProblemCollections means that the servers can't agree on the bucket's collections.
+	// ProblemCollections means that the bucket's nodes can't agree on its collections.
 	ProblemCollections ProblemKind = "collections"
 )

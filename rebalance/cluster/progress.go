@@ -8,7 +8,8 @@ import (
 // Progress is how far a rebalance has got. Unknown quantities are marked as such, not
 // shown as zero.
 type Progress struct {
-	// State is Idle once the rebalance has ended.
+	// State is the state of the rebalance, such as [Rebalancing] or [Paused]. It is [Idle] once the
+	// rebalance has ended.
 	State State `json:"state"`
 	// Stage is the stage of the current bucket. It is empty before the first bucket and
 	// after the last.
@@ -44,9 +45,10 @@ type Progress struct {
 	RemainingKnown bool          `json:"remaining_known"`
 	// Throttle is the throttle in effect, or nil if the moves are not throttled.
 	Throttle *Throttle `json:"throttle,omitempty"`
-	// InFlight are the running moves, by vbucket. Their WaitingFor is up to a second old.
+	// InFlight lists the running moves, sorted by vbucket. Their field WaitingFor may be up to a
+	// second old.
 	InFlight []MoveStatus `json:"in_flight,omitempty"`
-	// Stuck is set while nothing has advanced for Limits.Stuck.
+	// Stuck is nil unless the rebalance has made no progress for the time in [Limits].Stuck.
 	Stuck *Stuck `json:"stuck,omitempty"`
 }
 
@@ -97,7 +99,8 @@ func (a Amount) Left() uint64 { return a.Total - min(a.Done, a.Total) }
 // no count at all.
 type Knowledge string
 
-// The numbers in an Amount are meaningless if it is Uncounted, and too low if it is PartlyCounted.
+// The values of [Knowledge]. With Uncounted, the numbers in an [Amount] are meaningless. With
+// PartlyCounted, they are too low. With Counted, they are complete.
 const (
 	Uncounted     Knowledge = "no"
 	PartlyCounted Knowledge = "partly"
@@ -170,20 +173,22 @@ const (
 	StepStream Step = "stream"
 	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
-	// StepPersist waits until the new copies have persisted all of the active's data. The next
-	// backfill only starts earlier if that data is small, so that the disks can keep up.
+	// StepPersist waits until the new copies have written all of the active's data to disk. So that
+	// the disks can keep up, the next vbucket's backfill normally waits for this step too. It only
+	// starts earlier if this vbucket has little data.
 	StepPersist Step = "persist"
-	// StepTopology makes durable writes wait for the old and the new chain.
+	// StepTopology makes durable writes wait for a majority of the new chain as well as of the old
+	// chain, so that they are safe in both.
 	StepTopology Step = "topology"
-	// StepBarrier waits until the new copies have persisted the writes that only the old chain has
-	// acknowledged.
+	// StepBarrier waits until the new copies have written to disk all the writes from before
+	// StepTopology, because only the old chain has acknowledged those.
 	StepBarrier Step = "barrier"
 	// StepVerify, if Config.Verify asks for it, compares the new copies with the active.
 	StepVerify Step = "verify"
 	// StepTakeover makes the new active take over from the old one. From here on a move cannot be
 	// stopped or aborted.
 	StepTakeover Step = "takeover"
-	// StepActivate makes durable writes wait only for the new chain.
+	// StepActivate makes durable writes wait only for a majority of the new chain.
 	StepActivate Step = "activate"
 	// StepCommit writes the new chain into the map.
 	StepCommit Step = "commit"

@@ -22,10 +22,12 @@ type JanitorReport struct {
 // JanitorBucketReport says what the janitor did with one bucket, and what it could not do.
 type JanitorBucketReport struct {
 	Name string `json:"name"`
-	// Epoch is the epoch of the run, 0 if nothing had to change.
+	// Epoch is the number under which the run made its changes, so that nodes could refuse the
+	// commands of earlier operations. It is 0 if nothing had to change.
 	Epoch uint64 `json:"epoch"`
-	// Chains, States, Deletions and Streams count the changes: chains in the map, states of copies,
-	// deleted copies, opened streams.
+	// Chains, States, Deletions and Streams count the janitor's changes: the chains that it changed
+	// in the map, the copies whose state it set, the copies that it deleted, and the streams that
+	// it opened.
 	Chains    int `json:"chains"`
 	States    int `json:"states"`
 	Deletions int `json:"deletions"`
@@ -87,8 +89,9 @@ func (e *JanitorError) Unwrap() []error { return e.Errs }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
-	// Nodes must include every node that does not answer. If such a node is left out, it may have
-	// more data than the other survivors, so the failover skips the vbuckets that may depend on it.
+	// Nodes are the nodes to fail over. Include every node that does not answer. If you leave such
+	// a node out, the manager can't tell whether it has more data than the other remaining nodes,
+	// so the failover skips the vbuckets for which that matters.
 	Nodes []string `json:"nodes"`
 	// AllowUnsafe accepts data loss. The failover then goes ahead even if a vbucket has no copy on
 	// another node, has only copies that may be incomplete, or has surviving copies that conflict.
@@ -100,8 +103,9 @@ type FailoverRequest struct {
 	// Force fails over working nodes even if the nodes that would take over are full
 	// and refuse writes.
 	Force bool `json:"force,omitempty"`
-	// RiskDurable accepts the risk that the latest durable writes exist only on the nodes being
-	// failed over. Each vbucket still needs a copy that is in sync.
+	// RiskDurable accepts a smaller risk than AllowUnsafe: that the latest durable writes exist
+	// only on the nodes being failed over. That is possible if those nodes form a majority of a
+	// vbucket's chain. Each vbucket still needs a remaining copy that is in sync.
 	RiskDurable bool `json:"risk_durable,omitempty"`
 }
 
@@ -117,7 +121,9 @@ type FailoverReport struct {
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
-	// Warning is as in [Plan]. It is only set in the answer to a request or a check. Since 0.9.
+	// Warning has a line for each bucket that is left with too few copies, and says which writes
+	// will fail. It is only set in the report that a call for a failover or for its check returns.
+	// Since 0.9.
 	Warning string `json:"warning,omitempty"`
 	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
 	// Cause is the text of Err, one entry per wrapped error.
@@ -148,14 +154,17 @@ type BucketFailover struct {
 	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with
 	// their data is added back, or a rebalance recreates them empty.
 	Lost []uint16 `json:"lost,omitempty"`
-	// Overruled maps each vbucket whose surviving copies conflict to the node whose copy was made
-	// active, as the request allowed. The other copies keep their data.
+	// Overruled lists the vbuckets whose surviving copies conflict, and for which the request
+	// allowed the failover to choose one copy. It maps each of them to the node whose copy was made
+	// active. The other copies keep their data.
 	Overruled map[uint16]string `json:"overruled,omitempty"`
-	// HalfBuilt are the vbuckets that had only an incomplete copy left. It became active, with
-	// documents missing, because the request allowed it.
+	// HalfBuilt lists the vbuckets that had only an incomplete copy left, with the node of that
+	// copy. Because the request allowed it, the copy was made active although documents are missing
+	// from it.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
-	// InDoubt are the vbuckets whose new active is unreadable or may be the wrong one of copies
-	// that differ, sorted. No better copy was as safe for durable writes. Since 1.0.
+	// InDoubt lists the vbuckets whose new active is unreadable, or differs from another copy that
+	// may be the right one. It is sorted. The failover only promotes such a copy if there is no
+	// good copy that is equally sure to have all durable writes. Since 1.0.
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Losses are changes that may have been lost in the failover. The request had
 	// accepted that risk.
@@ -202,8 +211,9 @@ type UnsafeFailover struct {
 	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack
 	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
-	// HandedOver lists, by bucket, the nodes that may have older copies of the lost vbuckets, from
-	// before a handover. After the failover, their return would use those copies.
+	// HandedOver lists, by bucket, the nodes that may have older copies of the vbuckets in Lost.
+	// These nodes have left the bucket in a handover, so their copies lack all writes since then.
+	// If the failover goes ahead, those older copies are used when their nodes return.
 	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
@@ -235,18 +245,21 @@ func (e *UnsafeFailover) Losses() string {
 // copies has those changes.
 type PossibleLoss struct {
 	// Since is the earliest time at which a missing change may have been made. It is [Unwatched]
-	// (the Unix epoch) if that time is unknown. It is only zero in a loss that an earlier release
-	// has reported. Such a loss covers the changes made just before the copies were lost, or since
-	// the copies were cut off.
+	// (the Unix epoch) if that time is unknown.
+	//
+	// Since is only the zero time in a loss that an earlier release has reported. Such a loss
+	// concerns the changes that were made just before the copies were lost, or since the copies
+	// were cut off.
 	Since time.Time `json:"since,omitzero"`
-	// Found is when the loss was noticed, zero if it can still be avoided.
+	// Found is when the loss was noticed. It is zero if the loss hasn't happened yet, as in the
+	// error of a failover that was refused.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that a remaining copy is in sync, but the other copies form a majority, and so
-	// may have acknowledged durable writes that the remaining copy lacks.
-	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can
-	// still be avoided.
+	// InSync means that only the latest durable writes are at risk. A remaining copy is in sync,
+	// but the copies that would be given up form a majority of the chain, so they may have
+	// acknowledged durable writes without it. [FailoverRequest.RiskDurable] accepts such a loss.
+	// InSync is only set for a loss that hasn't happened yet.
 	InSync bool `json:"in_sync,omitempty"`
 	// Reason explains a loss that is not evident from the map, for example if the active may be
 	// counting acknowledgements from copies that are no longer in its chain. It is empty otherwise.

@@ -28,7 +28,9 @@ const (
 // RebalanceType says what a rebalance did to the set of nodes.
 type RebalanceType string
 
-// The types. A swap adds as many nodes as it removes; normal is everything else.
+// The types of rebalances. NodeAddition only adds nodes, and NodeRemoval only removes nodes.
+// SwapRebalance adds as many nodes as it removes. NormalRebalance is any rebalance that has no
+// other type.
 const (
 	NormalRebalance RebalanceType = "normal"
 	NodeAddition    RebalanceType = "node_addition"
@@ -67,7 +69,7 @@ type Report struct {
 	Fraction float64 `json:"fraction"`
 	// Items is the number of documents that the new copies need, if they were counted.
 	Items Amount `json:"items"`
-	// Bytes is as in [Progress].
+	// Bytes is the traffic of the moves, as in [Progress].
 	Bytes Amount `json:"bytes"`
 	// Started and Ended are zero if the rebalance has not started or not ended. For an interrupted
 	// rebalance, Ended is when the interruption was discovered.
@@ -119,8 +121,9 @@ type BucketReport struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
-	// Evicts estimates how many documents a cache bucket evicts to make room for all planned moves.
-	// It is estimated before the moves start, because engines go on evicting after a rebalance.
+	// Evicts estimates how many documents the bucket evicts to make room for all planned moves, if
+	// the bucket is a cache (see [AutoDelete]). The estimate is made before the moves start. A
+	// count at the end would be too low, because engines go on evicting after a rebalance.
 	// Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
@@ -183,7 +186,7 @@ type VBucketReport struct {
 	Took    Seconds   `json:"took_s"`
 	// Steps are in order. An unfinished move's last step lasts until the end of the report.
 	Steps []StepTime `json:"steps"`
-	// Copies are the nodes that received the vbucket's documents.
+	// Copies has an entry for each node that received the vbucket's documents.
 	Copies []CopyReport `json:"copies,omitempty"`
 	// Cause says why the move did not complete, one entry per wrapped error, outermost first.
 	Cause []string `json:"cause,omitempty"`

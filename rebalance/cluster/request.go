@@ -7,9 +7,12 @@ type Request struct {
 	Keep []string
 	// Buckets lists the buckets to rebalance, in that order. Empty means all.
 	Buckets []string
-	// Plan executes an earlier plan exactly as it is. Keep, Remove and Buckets must be empty then.
-	// If a node, bucket or map has changed since rebalance.Cluster.Plan, the rebalance is refused,
-	// or fails before the bucket's first move, with a *[PlanChangedError].
+	// Plan is a plan from rebalance.Cluster.Plan, which the rebalance is to execute exactly. If it
+	// is set, Keep, Remove and Buckets must be empty.
+	//
+	// If a node, bucket or map has changed since the plan was made, the error is a
+	// *[PlanChangedError]. The rebalance is then either refused, or fails before the first move of
+	// the affected bucket.
 	Plan *Plan
 	// Who and Reason say who asked for the rebalance, and why, unless the context overrides them:
 	// see [WithOrigin].
@@ -21,12 +24,14 @@ type Request struct {
 	// rebalance.Cluster.RemoveNode does. Keep must not include these nodes. A node is not removed
 	// if it still holds a bucket that was not part of the rebalance.
 	Remove []string
-	// RebuildOnly only builds the missing replicas, on the nodes that already have copies of each
-	// bucket. Their disks share the work, so after a failover durable writes return sooner than if
-	// one new node received everything. The buckets with the least work go first. Keep, Remove and
-	// Plan must be empty.
+	// RebuildOnly limits the rebalance to building the missing replicas. It builds them on the
+	// nodes that already have copies of each bucket. The disks of all those nodes share the work,
+	// so after a failover, durable writes work again sooner than if one new node had to receive
+	// everything. The buckets with the least work go first. Keep, Remove and Plan must be empty.
 	RebuildOnly bool
-	// AllowExpiry accepts that moves let documents expire early, in buckets whose default
-	// collection outlives the bucket's maximum TTL.
+	// AllowExpiry accepts that the moves make documents expire early. That happens in a bucket
+	// whose default collection has a higher maximum TTL than the bucket itself, because new copies
+	// apply the bucket's limit to that collection's older documents. Without AllowExpiry, a
+	// rebalance of such a bucket fails with [ErrExpiryNotConfirmed].
 	AllowExpiry bool
 }

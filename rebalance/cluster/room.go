@@ -16,7 +16,8 @@ type NodeRoom struct {
 	// which all buckets share.
 	Bucket  string      `json:"bucket,omitempty"`
 	Verdict RoomVerdict `json:"verdict"`
-	// Needs and Left are in bytes. Left means nothing if the verdict is [RoomUnknown].
+	// Needs is how many more bytes the node will use, and Left is how many bytes it has free. Left
+	// means nothing if the verdict is [RoomUnknown].
 	Needs uint64 `json:"needs_bytes"`
 	Left  uint64 `json:"left_bytes"`
 	// Evicts estimates how many documents a cache bucket will lose to make room on this
@@ -44,7 +45,7 @@ const (
 	// documents, and reads them back from disk on demand. A cache bucket loses the ejected
 	// documents.
 	RoomEjects RoomVerdict = "ejects"
-	// RoomShort means that the copies cannot be built.
+	// RoomShort means that the node has too little room, so the copies cannot be built.
 	RoomShort RoomVerdict = "short"
 	// RoomUnknown means that a node does not answer, or does not report its free space. A node with
 	// a real engine needs an agent to report free space.

@@ -17,8 +17,8 @@ type Node struct {
 	// Group is the node's server group. If there are several groups, replicas are placed in a
 	// different group from their active.
 	Group string `json:"group,omitempty"`
-	// Weight is the node's share of the copies relative to other nodes, at most 1 048
-	// 576; 0 means 1.
+	// Weight is the node's share of the copies, relative to the weights of the other nodes. It is
+	// at most 1,048,576; 0 means 1.
 	Weight int `json:"weight,omitempty"`
 	// Agent is the host:port of the node's agent, which does all replication into the node and
 	// makes all changes to the node. If Agent is empty, the manager's process does that work.
@@ -47,7 +47,7 @@ func (n Node) SystemAddr() string {
 // BucketConfig describes a new bucket. It is the argument of rebalance.Cluster.CreateBucket.
 type BucketConfig struct {
 	Name string
-	// VBuckets is the number of vbuckets, 1 to 65 535; 0 means 1024. It cannot be changed later.
+	// VBuckets is the number of vbuckets, 1 to 65,535; 0 means 1024. It cannot be changed later.
 	// Engines expect 1024 or 128.
 	VBuckets int
 	// Replicas is how many copies there are besides the active, 0 to 3.
@@ -96,7 +96,8 @@ const (
 	FullEviction Eviction = "full_eviction"
 	// FailNewData makes a full ephemeral bucket refuse writes.
 	FailNewData Eviction = "fail_new_data"
-	// AutoDelete makes a full ephemeral bucket delete the documents that are used least.
+	// AutoDelete makes a full ephemeral bucket delete the documents that are used least. Such a
+	// bucket is called a cache.
 	AutoDelete Eviction = "auto_delete"
 )
 
@@ -127,8 +128,8 @@ type BucketEdit struct {
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Copy is how later rebalances build new copies.
 	Copy *CopyMethod `json:"copy,omitempty"`
-	// Eviction chooses the bucket's eviction policy if the engines use different policies and the
-	// store has not recorded one yet.
+	// Eviction can't change a bucket's eviction policy. It only settles which policy is right, if
+	// the bucket's engines use different policies and the store has not recorded one yet.
 	Eviction Eviction `json:"eviction,omitempty"`
 
 	BucketSettings
@@ -164,13 +165,15 @@ type BucketChange struct {
 	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving lists the nodes in Waiting that may still serve clients after a flush. Any writes
-	// that they acknowledge before the manager reaches them will be erased too, and then reported
-	// in [BucketStatus].Losses.
+	// Serving lists the nodes in Waiting that may still be serving clients after a flush, because
+	// they may only be cut off from the manager. When the manager reaches such a node, it also
+	// erases the writes that the node has acknowledged since the flush, and reports that in
+	// [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
-	// Limits lists the restrictions that follow from the new number of replicas, as in
-	// [BucketStatus]. It also says where the new quota is too low for the bucket's data, and what
-	// raising the maximum TTL cannot undo.
+	// Limits has warnings about the change, one for each restriction that follows from the new
+	// number of replicas, as in [BucketStatus]. It also warns if the new quota is too low for the
+	// bucket's data on some node. After a raise of the maximum TTL, it warns that existing
+	// documents still expire by the old limit.
 	Limits []string `json:"limits,omitempty"`
 }
 
@@ -179,9 +182,9 @@ type Throttle struct {
 	// MovesPerNode is how many moves may involve one node at once. It can only lower the limit in
 	// [Limits].Schedule; 0 leaves that limit unchanged.
 	MovesPerNode int `json:"moves_per_node,omitempty"`
-	// BytesPerSecond limits the average traffic of all moves together; 0 means no limit. It delays
-	// moves that have not begun. Running moves keep their full speed, so they don't block others on
-	// the same connections.
+	// BytesPerSecond limits the average traffic of all moves together; 0 means no limit. The limit
+	// is kept by delaying the start of further moves. A move that is running keeps its full speed,
+	// because slowing it down would hold up the other streams on its connections.
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
 }
 

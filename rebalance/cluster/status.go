@@ -15,17 +15,19 @@ type Status struct {
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	// AutoFailover is nil if automatic failover is off.
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
-	// Returns are the nodes that will be added back automatically.
+	// Returns lists the failed-over nodes that will be added back automatically.
 	Returns []Return `json:"returns,omitempty"`
-	// Failbacks names the nodes that will get actives back automatically, after a crash or an
-	// interrupted handover.
+	// Failbacks names the nodes to which the manager will move actives back automatically. These
+	// nodes have lost their actives in a crash or an interrupted handover, without having been
+	// failed over.
 	Failbacks []string `json:"failbacks,omitempty"`
-	// Stopping names the nodes that have announced a clean stop, until they have handed over or
-	// stopped.
+	// Stopping names the nodes that have announced a clean stop of their engine. A node is listed
+	// until it has handed its actives over, or has stopped.
 	Stopping []string `json:"stopping,omitempty"`
 
-	// Incidents are the automatic failovers and refusals of the last day, newest first. Older
-	// incidents and handovers are included if they still need an operator's action.
+	// Incidents lists the automatic failovers and the refused ones of the last day, newest first.
+	// Older incidents, and failovers that were part of a handover, are only included if they still
+	// need an operator's action.
 	Incidents []Incident `json:"incidents,omitempty"`
 
 	// Saved says where the changes of diverged copies were saved in the last week, newest first.
@@ -34,7 +36,8 @@ type Status struct {
 	// Since 1.1.
 	Deleted []DeletedDocuments `json:"deleted,omitempty"`
 
-	// Restoring is set while a restore of a whole cluster is unfinished, for a week at most.
+	// Restoring is set while the restore of a whole cluster from a backup is unfinished. It is
+	// cleared after a week, even if the restore was never finished.
 	Restoring Restoring `json:"restoring,omitzero"`
 	// RollingRestart is set while a rolling restart is running or interrupted.
 	RollingRestart RollingRestart `json:"rolling_restart,omitzero"`
@@ -59,26 +62,27 @@ type Status struct {
 	Nodes []NodeStatus `json:"nodes"`
 	// Warnings describe nodes that are up, but are running out of a resource.
 	Warnings []NodeWarning `json:"warnings,omitempty"`
-	// ClientProblems says why new clients can't work, although the nodes are up. These problems
-	// keep the cluster from being [Healthy], but no failover or rebalance depends on them. Since
-	// 1.3.
+	// ClientProblems lists the reasons why newly started clients can't use the cluster, although
+	// the nodes are up. These problems keep the cluster from being [Healthy], but they neither
+	// cause nor prevent a failover or a rebalance. Since 1.3.
 	ClientProblems []HealthProblem `json:"client_problems,omitempty"`
-	// Contested are the members that the manager leaves unchanged because of a conflict over their
-	// KV engine. The engine belongs to another cluster, is a member under two names, or has its own
-	// documents in a bucket that it served standalone.
+	// Contested lists the members that the manager leaves unchanged, because of a conflict over
+	// their KV engines. Such an engine belongs to another cluster, is a member under two names, or
+	// has its own documents in a bucket that it has served without a manager.
 	Contested []ContestedMember `json:"contested,omitempty"`
 	// UsersBehind lists the nodes that have not confirmed the latest change to the users, as in
 	// [Users].Behind.
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
-	// Erasing are flushes and deletions of buckets that some nodes have not carried out yet.
+	// Erasing lists the flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// Advice says what to do about nodes that are full or not running. If all nodes are running, it
-	// covers failed-over nodes and missing or lagging replicas. Each entry is one step; some may be
-	// alternatives.
+	// Advice says what an operator should do. If nodes are full or not running, it is about those
+	// nodes. Once all nodes are running, it is about failed-over nodes, and about replicas that are
+	// missing or lagging. Each entry is one step, and some entries may be alternatives to each
+	// other.
 	Advice []Remedy `json:"advice,omitempty"`
-	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if no
-	// data would be lost. It lists all affected vbuckets, whereas Advice may name only the first
-	// few.
+	// Unsafe is set if failing over the nodes that are down would lose data. It names those nodes,
+	// and describes the data. It lists all affected vbuckets, whereas Advice may name only the
+	// first few.
 	Unsafe *UnsafeFailover `json:"unsafe,omitempty"`
 	// Buckets are sorted by name.
 	Buckets []BucketStatus `json:"buckets"`
@@ -93,7 +97,8 @@ type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Nodes   []string `json:"nodes"`
-	// Serving is as in [BucketChange].
+	// Serving lists the nodes in Nodes that may still be serving clients after a flush, as in
+	// [BucketChange].
 	Serving []string `json:"serving,omitempty"`
 }
 
@@ -124,12 +129,13 @@ type BucketStatus struct {
 	Documents *uint64 `json:"documents,omitempty"`
 	// Limits lists the restrictions that follow from the bucket's settings, one sentence each.
 	Limits []string `json:"limits,omitempty"`
-	// Checked is when the janitor last checked the bucket, zero if it has not yet. Problems lists
-	// the nodes and steps that failed in that run.
+	// Checked is when the janitor last checked the bucket, zero if it has not yet.
 	Checked time.Time `json:"checked"`
 	// Hold says why the manager refuses to change the bucket: its nodes have newer state than the
 	// store. It is empty if all is well.
-	Hold     string   `json:"hold,omitempty"`
+	Hold string `json:"hold,omitempty"`
+	// Problems describes what is wrong with the bucket, such as the nodes and steps that failed in
+	// the janitor's last run.
 	Problems []string `json:"problems,omitempty"`
 	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
 	// Since 1.3.
@@ -142,27 +148,31 @@ type BucketStatus struct {
 	Kept map[uint16][]string `json:"kept,omitempty"`
 	// KeptChanges counts the changes by which the diverged copies diverge from their actives.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
-	// Losses lists the possible losses of acknowledged changes from the last few days. Emptied
-	// vbuckets stay listed until an operator acknowledges the loss.
+	// Losses lists the possible losses of acknowledged changes from the last few days. If vbuckets
+	// had to be recreated empty, that loss stays listed until an operator acknowledges it.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
-	// Comparison is nil if the background comparison is off, or the bucket has no replicas.
+	// Comparison is the state of the background comparison, and lists the copies that are known to
+	// differ or to be unreadable. It is nil if there is nothing to report: no such copies are
+	// known, and the bucket isn't being compared, because the background comparison is off or the
+	// bucket has no replicas.
 	Comparison *Comparison `json:"comparison,omitempty"`
 }
 
 // MapSummary sums up a map.
 type MapSummary struct {
-	// Epoch is the latest epoch that has claimed the bucket.
+	// Epoch is a number that grows with each rebalance, failover or repair that changes the bucket.
+	// Commands that carry a lower epoch are refused.
 	Epoch uint64 `json:"epoch"`
 	// Nodes counts the copies on each node.
 	Nodes map[string]CopyCount `json:"nodes"`
 	// Lost counts the vbuckets without an active. Short counts those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets whose active copy doesn't serve clients although its engine runs.
-	// Either the engine has yet to load the bucket, or the copy waits until another node that is
-	// down returns or is failed over.
+	// Dead counts the vbuckets whose active copy doesn't serve clients although its engine is
+	// running. Either the engine has yet to load the bucket, or the manager keeps the copy offline
+	// until another node, which is down, has returned or has been failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.
@@ -174,9 +184,9 @@ type MapSummary struct {
 	// has not recently been confirmed to keep up with its active. The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is
-	// running, it counts those that a rebalance of all nodes would move. It is 0 while Planning is
-	// set, because the number is still being computed.
-	Moving   int  `json:"moving"`
+	// running, it counts the vbuckets that a rebalance of all nodes would move.
+	Moving int `json:"moving"`
+	// Planning means that the manager is still computing the field Moving, which is 0 meanwhile.
 	Planning bool `json:"planning,omitempty"`
 }
 
@@ -201,10 +211,12 @@ var ErrNoReport = errors.New("no such report")
 
 // ReplicationRecord describes one replication, including the last messages on its connections.
 type ReplicationRecord struct {
-	// Bucket is replicated from the node Status.Producer to the node Consumer.
+	// Bucket is the bucket that is replicated, and Consumer is the node that receives it. The node
+	// that sends it is in Status.Producer.
 	Bucket, Consumer string
 	Status           dcp.ReplicationStatus
-	// Flight is as in [dcp.Manager.Flight]; empty while the connections are down.
+	// Flight has the last control messages on the replication's connections, as in
+	// [dcp.Manager.Flight]. It is empty while the connections are down.
 	Flight []dcp.FlightEvent
 	// Err is why other fields are missing or incomplete.
 	Err error
@@ -250,22 +262,27 @@ type PendingRetry struct {
 	Nodes   []string `json:"nodes,omitempty"`
 }
 
-// Replacement describes a series of commands that replaces or retires machines. The cluster can
-// look whole between two of them, so no machine gets permission to stop while it is unfinished.
+// Replacement records that an operator is replacing or retiring machines, which takes a series of
+// commands. Between two of those commands, the cluster can look as if it could spare a machine
+// although it can't. So no machine gets permission to stop while a replacement is unfinished.
 type Replacement struct {
 	// Unfinished is false if there is no such replacement.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 
-// RollingRestart describes a restart of all engines in turn. The manager doesn't carry it out, but
-// while it is unfinished, handovers wait for its node and for operators' rebalances.
+// RollingRestart records that a program is restarting all engines, one after another. The manager
+// doesn't carry out the restart, but takes it into account while it is unfinished. No machine gets
+// permission to stop. A handover waits while the restart has a node out of the map, and while an
+// operator's rebalance is running.
 type RollingRestart struct {
 	// Unfinished is false if there is no such restart.
 	Unfinished bool `json:"unfinished,omitempty"`
-	// Run means that a command runs on each machine. Its text is left out, as it may hold secrets.
+	// Run means that the restart runs a command on each machine. The text of that command is not
+	// recorded, because it may contain secrets.
 	Run bool `json:"run,omitempty"`
 	// Reboot means that whole machines restart.
 	Reboot bool `json:"reboot,omitempty"`
-	// InPlace means that the nodes stay in the map meanwhile.
+	// InPlace means that the nodes are restarted without being failed over first, so they stay in
+	// the map.
 	InPlace bool `json:"in_place,omitempty"`
 }

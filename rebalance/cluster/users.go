@@ -27,9 +27,10 @@ type User struct {
 // Users are the accounts of applications, sorted by name.
 type Users struct {
 	Users []User `json:"users"`
-	// Behind maps each active node that has not confirmed the latest change to the reason. These
-	// nodes may still accept old passwords and roles. A change only counts once its call has
-	// returned.
+	// Behind lists the nodes that have not confirmed the latest change to the users, with the
+	// reason for each node. These nodes may still accept old passwords and roles. A failed-over
+	// node is only listed while it still serves a bucket. Nodes aren't listed for a change whose
+	// call has not returned yet.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

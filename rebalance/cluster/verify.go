@@ -8,9 +8,9 @@ import (
 type VerifyRequest struct {
 	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
-	// Documents also compares each document: key, seqno, CAS, flags and expiry. For that, the nodes
-	// read all copies, two vbuckets at a time. They take resident values from memory, so damage to
-	// those on disk goes unnoticed.
+	// Documents also compares each document: its key, seqno, CAS, flags and expiry. For that, the
+	// nodes read all copies, two vbuckets at a time. If a value is resident in memory, the node
+	// takes it from there, so damage to that value on disk goes unnoticed.
 	Documents bool
 	// Values also compares the values, which the nodes then have to send.
 	Values bool
@@ -54,7 +54,8 @@ type ReplicaDifference struct {
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
-	// Documents is how many documents differ, at least. Since 0.9.
+	// Documents is how many documents were found to differ. The true number may be higher.
+	// Since 0.9.
 	Documents int `json:"documents,omitempty"`
 	// Keep is the node with the vbucket's best copy, or empty if that is not known. Since 0.9.
 	Keep string `json:"keep,omitempty"`
@@ -76,8 +77,9 @@ const (
 	DiffersHistory DifferenceKind = "history"
 	// DiffersDocuments means that the replica has different documents at the same seqno.
 	DiffersDocuments DifferenceKind = "documents"
-	// DiffersExpiry is like DiffersDocuments, but only expiries differ, and neither the nodes'
-	// clocks nor the current maximum TTL explain that. Since 0.9.
+	// DiffersExpiry means that the replica has the same documents as its active, but some have
+	// different expiry times. It is only reported if neither the nodes' clocks nor the current
+	// maximum TTL explain the difference. Since 0.9.
 	DiffersExpiry DifferenceKind = "expiry"
 	// DiffersUnreadable means that a node can't read all documents of the replica or of its active.
 	// Since 1.0.
@@ -89,11 +91,12 @@ const (
 )
 
 // Comparison is the state of the background comparison of a bucket's copies: see
-// [Config].VerifyInterval. It also has what other comparisons have found. Since 0.9.
+// [Config].VerifyInterval. It also lists the differences that rebalance.Cluster.VerifyReplicas has
+// found. Since 0.9.
 type Comparison struct {
 	// Completed is when the last complete pass ended; zero if there was none.
 	Completed time.Time `json:"completed,omitzero"`
-	// Overdue means that no pass has been completed for two intervals.
+	// Overdue means that no pass has been completed for twice the time in [Config].VerifyInterval.
 	Overdue bool `json:"overdue,omitempty"`
 	// Problem says why the comparison is waiting, or why a vbucket could not be compared.
 	Problem string `json:"problem,omitempty"`

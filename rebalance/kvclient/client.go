@@ -1,10 +1,10 @@
-// Package kvclient reads and writes the documents of a bucket, each on the node that is active for
-// it. It follows the map that the manager publishes on the nodes, so it needs no manager, and keeps
-// working through rebalances and failovers.
+// Package kvclient reads and writes the documents of a bucket. It sends each request to the node
+// that has the active copy of the document's vbucket. It follows the map that the manager publishes
+// on the nodes, so it needs no manager, and keeps working through rebalances and failovers.
 //
 // It is meant for tools and tests. Applications should use one of Couchbase's SDKs, such as gocb.
-// This client supports only the default collection and one durability level, majority; for more,
-// there is [Client.Do].
+// This client supports only the default collection and one durability level, majority. For anything
+// else, send your own requests with [Client.Do].
 package kvclient
 
 import (
@@ -25,15 +25,19 @@ import (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port addresses of the nodes to contact first; at least one must answer. If
-	// the seeds refuse the bucket, as they do after a restart, the client tries the nodes in their
-	// node lists. Like the SDKs, the client uses the nodes' external addresses if the map has any,
-	// unless a seed is a node's internal address.
+	// Seeds are the host:port addresses of the nodes to contact first; at least one must answer. A
+	// node refuses the bucket for a while after a restart. If the seeds do that, the client asks
+	// them for the addresses of the other nodes, and tries those.
 	//
-	// The client first waits up to 2 s for all seeds, and fails if they have different buckets with
-	// the requested name. From then on it stays with its bucket, even if a seed joins another
-	// cluster. It only switches to a new bucket if the same cluster has created it, or if it has
-	// replaced the old bucket on most of that bucket's nodes.
+	// If the map has external addresses for the nodes, the client uses those, as the SDKs do. But
+	// if a seed is a node's internal address, the client uses the internal addresses.
+	//
+	// At the start, the client waits up to 2 s for all seeds to answer. It fails if they have
+	// different buckets with the requested name, as they would if they belonged to different
+	// clusters. From then on the client stays with the bucket that it has found, even if a seed
+	// joins another cluster. It only switches to a new bucket of the same name if the same cluster
+	// has created that bucket, or if the new bucket has replaced the old one on most of the old
+	// bucket's nodes.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials
@@ -51,39 +55,65 @@ type Options struct {
 // Format shows the bucket, the user and the seeds for every verb, never the password.
 func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, verb) }
 
-// Client is safe for concurrent use. If one call returns before another begins, their writes to a
-// key take effect in that order, even if the first has timed out. Calls that overlap have no order.
-//
-// A call that returns unanswered leaves its keys in doubt until the node answers. Later writes to
-// them either follow on the same connection, or wait. If the connection ends first, writes resume.
-// Reads and other keys don't wait, and nor does a vbucket's new active.
-//
-// So there are two exceptions, in which only a CAS keeps an unanswered write from overwriting a
-// later one:
-//
-//   - Its connection has ended. The client itself only gives up such a connection after a minute of
-//     silence, and logs kv_connection_given_up with the number of writes in doubt.
-//   - Its vbucket comes to that node while the write is still on its way.
-//
-// Other clients know nothing of the doubt. An unanswered write overwrites theirs if the node
-// executes it later, which is possible for as long as the network, a frozen node or a takeover
-// holds it up. A dead replica doesn't add to that: nothing is sent behind an unanswered durable
-// write, and the node refuses other writes to its key until it is decided, within 30 s by default.
-// But the client only learns of a bucket's new minimum durability with the next map. Writes that it
-// has pipelined by then may wait for a dead replica one after another, for 30 s each.
-//
-// A write returns unanswered when its context ends, or its connection has been silent for 10 s.
-// Closing that connection discards what the kernel hasn't delivered. If [Options].Dial wraps its
-// connections, they need the method SetLinger or NetConn for that.
-//
-// Reads and plain writes are pipelined. A durable write has a connection to itself. The client
-// opens at most 100 connections to a node, and closes all but four when they have been idle for a
-// minute. Writes that wait for the same replicas get at most half of the connections that the
-// others leave. Beyond that, they queue.
+// Client reads and writes the documents of one bucket. It is safe for concurrent use.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
-// reached. If a node rejects it permanently, errors.Is finds the status, such as
-// [mcbp.StatusKeyNotFound].
+// reached. If a node rejects it permanently, errors.Is finds the node's status in the error, such
+// as [mcbp.StatusKeyNotFound].
+//
+// # Unanswered writes
+//
+// A write that may have been executed is never retried. If its context ends before the node has
+// answered, or its connection has been silent for 10 s, the call fails with an *[UnansweredError].
+// The write is then in doubt: the node may have executed it, or may still do so.
+//
+// # The order of writes
+//
+// If one call returns before another begins, their writes to a key take effect in that order, even
+// if the first write is in doubt. Calls that overlap in time have no order.
+//
+// To ensure that order, the client remembers the keys of a write in doubt until the node answers or
+// the connection ends. Meanwhile a later write to one of those keys either follows on the same
+// connection, or waits. Reads and writes to other keys don't wait. Nor does a write that goes to
+// another node because the vbucket has a new active.
+//
+// There are two exceptions, in which a write in doubt can overwrite a later write, unless it has a
+// CAS:
+//
+//   - Its connection has ended, but the node executes the write all the same. The client itself
+//     only gives up a connection with writes in doubt after a minute of silence. It then logs
+//     kv_connection_given_up with the number of those writes.
+//   - The vbucket moves to the write's node after the later write was executed elsewhere, while the
+//     write in doubt is still on its way.
+//
+// When the client gives up a connection, it makes the kernel discard the data that has not been
+// delivered yet. If [Options].Dial returns wrapped connections, they need a method SetLinger or
+// NetConn for that to work.
+//
+// # Other clients
+//
+// That order only holds within one Client, because other clients don't know which of its writes are
+// in doubt. If the node executes such a write late, it overwrites what other clients have written
+// meanwhile. That is possible for as long as the network, a frozen node or a takeover holds the
+// write up.
+//
+// A durable write that waits for a dead replica can't do that harm. The node refuses other writes
+// to its key until the write is committed or aborted, within 30 s by default, and the client sends
+// nothing behind it on the same connection.
+//
+// There is one exception. If the bucket gets a minimum durability, its plain writes become durable
+// writes, but the client only learns of that with the next map. The writes that it has pipelined
+// until then may wait for a dead replica one after another, for 30 s each.
+//
+// # Connections
+//
+// Reads and plain writes are pipelined, whereas each durable write has a connection to itself. The
+// client opens at most 100 connections to a node, and closes all but four of them when they have
+// been idle for a minute.
+//
+// A dead replica must not tie up all those connections. So the writes that need the same replicas
+// get at most half of the connections that other writes aren't using. Any further writes for those
+// replicas wait in a queue.
 type Client route.Client
 
 // UnansweredError means that a write was sent but not answered. The write may have been executed,
@@ -162,14 +192,20 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	})
 }
 
-// Do runs one request on the node that is active for key. It never repeats a request that may have
-// been executed. If such a request gets no answer, Do fails with an *[UnansweredError], as Set and
-// Delete do.
+// Do lets you send a request of your own. It calls the function request with a connection to the
+// node that has the active copy for key, and with the key's vbucket. It never repeats a request
+// that may have been executed. If such a request gets no answer, Do fails with an
+// *[UnansweredError], as Set and Delete do.
 //
-// The order of writes holds for the document that key names, also if request negotiates collections
-// and puts a prefix before it. Other calls of Do share the connection and its features. SetDurably
-// and Batch wait for key until request has returned, or has left the connection unused for a
-// quarter of a second. If request calls them with its own context, they don't wait for it.
+// Do counts as a write to the argument key, so the order of writes that [Client] describes applies
+// to it. That is also true if the function request negotiates collections, and sends the key with a
+// collection's prefix. Other calls of Do may share the connection, so any features that the
+// function negotiates apply to them too.
+//
+// While the function is running, [Client.SetDurably] and [Client.Batch] wait before they write the
+// same key. They wait until the function has returned, or has left its connection unused for a
+// quarter of a second. The function may call these methods itself: if it passes on the context that
+// it was given, they don't wait for it.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	if request == nil {
 		return errors.New("kvclient: the request is nil")
@@ -191,9 +227,13 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 // the key durably, and a missing answer is nil. Batch sets the VBucket field of each request. If it
 // returns an error, nothing was sent.
 //
-// Only requests for the same key are sure to be executed in order. Those whose keys are in doubt
-// wait without holding up the rest. Durable writes are sent one by one, for several vbuckets in
-// parallel. After one that gets no answer, those that would have followed it are not sent.
+// Only requests for the same key are sure to be executed in order. If an earlier write to a key is
+// still in doubt, as [Client] describes, the requests for that key wait, but they don't hold up the
+// other requests.
+//
+// Durable writes are not pipelined. They are sent one after another, on several connections in
+// parallel for different vbuckets. If a durable write gets no answer, the writes that would have
+// followed it on its connection are not sent.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {

@@ -13,8 +13,8 @@
 //
 // The same test works in both real and virtual time. Inside [testing/synctest.Test], the kit opens
 // no sockets, because virtual time stands still while a goroutine waits on a socket. Timeouts then
-// take no real time, but the management port is off, and only [Kit.Client] and the Dial of
-// [Kit.Config] reach the nodes.
+// take no real time. But the management port is off, and the nodes can only be reached through
+// [Kit.Client], or through the field Dial of the configuration that [Kit.Config] returns.
 //
 // In real time, the nodes also accept TCP connections at their loopback addresses, so that SDKs
 // work. Partitions don't affect those connections.

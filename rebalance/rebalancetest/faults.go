@@ -28,8 +28,8 @@ func (k *Kit) Kill(name string) {
 }
 
 // Restart starts a node's engine and agent again, with the same addresses and files. At least one
-// of them must be down; one that runs is left alone. Restart doesn't wait for the manager to admit
-// the node.
+// of the two must be down. If the other is still running, it is left alone. Restart doesn't wait
+// for the manager to check the node's copies and let clients in.
 func (k *Kit) Restart(name string) {
 	k.t.Helper()
 	m := k.machine(name)
@@ -45,8 +45,9 @@ func (k *Kit) Restart(name string) {
 // pod that is rescheduled. If they still run, it kills them first. Pass the result to
 // [rebalance.Cluster.Reconcile], or its addresses to [rebalance.Cluster.EditNode].
 //
-// The node leaves its partition, if any. Its old addresses stay there, so that dials to them hang;
-// otherwise they refuse connections. [Kit.Engine] returns a new engine afterwards.
+// If the node was cut off by [Kit.Partition], it is reachable again at its new addresses. Its old
+// addresses stay cut off, so attempts to connect to them hang. If it was not cut off, its old
+// addresses refuse connections. [Kit.Engine] returns a new engine afterwards.
 func (k *Kit) Relocate(name string) rebalance.Node {
 	k.t.Helper()
 	k.Kill(name)
@@ -73,10 +74,11 @@ func (m *machine) isAgentDown() bool {
 	}
 }
 
-// Partition cuts a group of machines off from all others, until [Kit.Heal]. Each of names is a
-// node's name or [Manager]. The group's members can still reach each other, and leave any earlier
-// group. Clients stay on the side of the machines that are in no group. Packets are dropped
-// silently: connections stall, and dials hang.
+// Partition cuts a group of machines off from all others, until [Kit.Heal]. Each argument is a
+// node's name or [Manager]. The machines in the group can still reach each other. A machine that
+// was in the group of an earlier call leaves that group. The kit's clients can only reach the
+// machines that are in no group. Packets are dropped silently: connections stall, and attempts to
+// connect hang.
 func (k *Kit) Partition(names ...string) {
 	k.t.Helper()
 	if len(names) == 0 {

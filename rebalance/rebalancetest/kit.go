@@ -35,17 +35,18 @@ type Options struct {
 	Agents bool
 	// Log gets the logs of engines, agents and managers; nil discards them.
 	Log *slog.Logger
-	// ConfigureEngine can change the options of each new engine; it may be nil. Partitions rely on
-	// the Listener and Dial that the kit has set, [Kit.Inject] relies on Hooks, and [Kit.Write] on
-	// User and Password.
+	// ConfigureEngine can change the options of each new engine; it may be nil. Some of the kit's
+	// features stop working if you replace the options that the kit has set: [Kit.Partition] needs
+	// Listener and Dial, [Kit.Inject] needs Hooks, and [Kit.Write] needs User and Password.
 	ConfigureEngine func(*kvnode.Options)
 	// ConfigureAgent can change an agent's configuration before each start; it may be nil.
-	// Partitions need the kit's Listener and Dial.
+	// [Kit.Partition] stops working if you replace the fields Listener and Dial.
 	ConfigureAgent func(*rebalance.AgentConfig)
 }
 
-// Kit has the nodes of one test. Each node keeps its data in a temporary folder. Like a real
-// engine, it has no bucket after a restart until a manager reaches it.
+// Kit has the nodes of one test. Each node keeps its data in a temporary folder. As with a real
+// engine, a restarted node has no bucket until a manager reaches it and creates the bucket again
+// from its files.
 //
 // [Kit.Write] and [Kit.CheckWrites] may be called from any goroutine. The other methods must be
 // called from the test's goroutine, because they stop the test on failure, for example if a node

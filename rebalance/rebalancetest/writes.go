@@ -18,8 +18,9 @@ import (
 // ErrLostWrites means that [Kit.CheckWrites] has found documents missing or changed.
 var ErrLostWrites = errors.New("acknowledged writes are lost")
 
-// Client returns a new client for a bucket, which is closed when the test ends. It uses the
-// engines' own account. [Kit.CheckWrites] doesn't know of its writes.
+// Client returns a new client for a bucket, which is closed when the test ends. It logs in with the
+// same administrator's account as the manager. [Kit.CheckWrites] doesn't check the writes that you
+// make with this client.
 func (k *Kit) Client(bucket string) *kvclient.Client {
 	client := kvclient.New(k.clientOptions(bucket))
 	k.t.Cleanup(client.Close)

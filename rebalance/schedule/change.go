@@ -29,8 +29,8 @@ func (s *Schedule) Cancel(vb int) bool {
 	return false
 }
 
-// Tightened returns a copy of l in which BackfillsPerNode and MovesPerNode are capped at the given
-// value. A value below 1 counts as 1.
+// Tightened returns a copy of l in which BackfillsPerNode and MovesPerNode are no higher than the
+// argument most. A value below 1 counts as 1. Fields that are 0 get their defaults first.
 func (l Limits) Tightened(most int) Limits {
 	l = l.withDefaults()
 	l.BackfillsPerNode = min(l.BackfillsPerNode, max(most, 1))

@@ -3,21 +3,25 @@ package schedule
 import "slices"
 
 // Next returns all moves that may start now, in the order in which to start them, and counts them
-// as started. Moves of vbuckets without an active come first and ignore the limits: there is
-// nothing to wait for.
+// as started. Moves of vbuckets without an active come first and ignore the limits, because they
+// have no data to copy.
 //
-// Next repeatedly starts the highest-scoring move that the limits allow. Two facts save most of the
-// work. First, a move that was blocked at the end of the last call stays blocked unless one of its
-// nodes has been freed since. Second, starting a move never raises the score of another move. The
-// nodes of the started move have fewer waiting moves afterwards, and more backfills, connections
-// and moves in flight. Another move may gain because its node is now closer to a compaction, but
-// that node then also has more backfills, which cost more than the gain. So Next only has to
-// recompute the score of the first move in the queue: if that score is unchanged, it is still the
-// highest.
+// Next repeatedly starts the highest-scoring move that the limits allow. Two facts save it from
+// scoring every move each time.
+//
+// First, a move that was blocked at the end of the last call stays blocked unless one of its nodes
+// has been freed since. So Next only considers the moves of those nodes.
+//
+// Second, starting a move never raises the score of another move. The nodes of the started move
+// have fewer waiting moves afterwards, and more backfills, connections and moves in flight. Another
+// move may gain because its node is now closer to a compaction, but that node then also has more
+// backfills, which cost more than the gain. So Next only has to recompute the score of the first
+// move in the queue: if that score is unchanged, it is still the highest.
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
-// NextFew is like [Schedule.Next], but starts only the first of the moves that Next would start, up
-// to the limit in most. Moves of vbuckets without an active do not count towards the limit.
+// NextFew is like [Schedule.Next], but starts no more moves than the argument most. It starts the
+// moves that Next would start first. Moves of vbuckets without an active are always started, and do
+// not count towards that number.
 func (s *Schedule) NextFew(most int) []Move {
 	started := s.startLost()
 	most += len(started)

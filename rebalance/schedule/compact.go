@@ -1,10 +1,12 @@
 package schedule
 
-// Compactions returns the nodes to compact now. Only moves that change an active count towards a
-// compaction: a node is due when it has finished [Limits.MovesPerCompaction] such moves, or its
-// last such move, and has no moves in flight. Until [Schedule.CompactionDone] is called, moves that
-// have the node as their old or new active do not start. If you want compactions, call Compactions
-// before each Next. If MovesPerCompaction is 0, it returns no nodes.
+// Compactions returns the nodes that the caller should compact now. If you want compactions, call
+// it before each [Schedule.Next]. If [Limits.MovesPerCompaction] is 0, it returns no nodes.
+//
+// Only moves that change an active count towards a compaction. A node is due once it has finished
+// MovesPerCompaction such moves, or has finished its last such move, provided that it has no moves
+// in flight. Until you call [Schedule.CompactionDone] for the node, no move starts that has the
+// node as its old or new active.
 func (s *Schedule) Compactions() []string {
 	if s.limits.MovesPerCompaction <= 0 {
 		return nil
@@ -23,7 +25,8 @@ func (s *Schedule) Compactions() []string {
 	return due
 }
 
-// CompactionDone reports that a node named by [Schedule.Compactions] has been compacted.
+// CompactionDone tells the schedule that a node named by [Schedule.Compactions] has been compacted.
+// It panics if the node was not being compacted.
 func (s *Schedule) CompactionDone(name string) {
 	number, ok := s.numbers[name]
 	if !ok || !s.nodes[number].compacting {

@@ -1,5 +1,6 @@
-// Package schedule decides which vbucket moves next. It is pure: it takes the plan and the finished
-// work, and returns the moves that may start now.
+// Package schedule decides which vbucket moves next. It does no I/O and moves nothing itself: the
+// caller gives it the planned moves, reports which of them have finished, and gets back the moves
+// that may start now.
 //
 //	s := schedule.New(moves, schedule.Limits{})
 //	for !s.Done() {

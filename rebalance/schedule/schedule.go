@@ -14,23 +14,35 @@ type Move struct {
 	Old, New []string
 }
 
-// Limits bound the number of concurrent operations. The zero value has ns_server's defaults.
+// Limits bound the number of concurrent operations. The zero value has the same defaults as
+// ns_server, the cluster manager of Couchbase Server.
+//
+// A [Schedule] applies these defaults as they are. A rebalance of package rebalance goes beyond
+// them where that is cheap, but only for the fields that you leave at 0. It never exceeds a limit
+// that you have set.
 type Limits struct {
-	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4. With 0, a rebalance
-	// runs up to 32 at a time if the vbuckets turn out to be nearly empty, and up to 6 for each
-	// node if the moves only reorder chains.
+	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4.
+	//
+	// If it is 0, a rebalance runs up to 32 backfills at a time if the vbuckets turn out to be
+	// nearly empty. It runs up to 6 for each node if the moves only reorder chains, and so copy no
+	// data.
 	BackfillsPerNode int
 	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0
-	// means 64, or 512 in a rebalance, where most of them only wait for disks. If both limits are
-	// 0, a rebalance rebuilds up to 512 nearly empty vbuckets per node together.
+	// means 64.
+	//
+	// If it is 0, a rebalance allows 512 such moves, because most of them are only waiting for
+	// disks. If BackfillsPerNode is 0 too, a rebalance that rebuilds the replicas of nearly empty
+	// vbuckets handles up to 512 of them per node together.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
-	// compacted; see [Schedule.Compactions]. Only view indexes need that; 0 means never.
+	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have
+	// view indexes. 0 means that nodes are never compacted.
 	MovesPerCompaction int
 }
 
-// Defaults of [Limits]. compactionGroup is also used if nothing is compacted, because it influences
-// the order.
+// The defaults of [Limits]. compactionGroup takes the place of MovesPerCompaction if that is 0. No
+// node is compacted then, but the countdown to the next compaction still influences the order of
+// the moves.
 const (
 	defaultBackfills = 4
 	defaultMoves     = 64
@@ -164,8 +176,9 @@ func (s *Schedule) Progress() map[string]float64 {
 	return progress
 }
 
-// BackfillDone reports that the move of vb has its data in place, which frees its backfill slots.
-// Repeating it changes nothing. It panics if the move is not in flight.
+// BackfillDone tells the schedule that the move of vb has copied its data. The move then no longer
+// counts towards [Limits.BackfillsPerNode], so other moves may be able to start. A second call
+// changes nothing. It panics if the move is not in flight.
 func (s *Schedule) BackfillDone(vb int) {
 	move := s.flying(vb)
 	if !move.backfilling {
@@ -184,8 +197,8 @@ func (s *Schedule) BackfillDone(vb int) {
 	}
 }
 
-// MoveDone reports that the move of vb is finished, including its backfill. It panics if the move
-// is not in flight.
+// MoveDone tells the schedule that the move of vb is finished. It implies [Schedule.BackfillDone].
+// It panics if the move is not in flight.
 func (s *Schedule) MoveDone(vb int) {
 	s.BackfillDone(vb)
 	move := s.flying(vb)

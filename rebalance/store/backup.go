@@ -144,8 +144,8 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	return writeCounter(ctx, s, schemaKey, format.value, 0)
 }
 
-// RemoveUnfinished empties s if it contains the remains of an interrupted [Restore]. Otherwise it
-// does nothing.
+// RemoveUnfinished empties s if it contains the remains of an interrupted [Restore], so that the
+// restore can be repeated. Otherwise it does nothing.
 func RemoveUnfinished(ctx context.Context, s Store) error {
 	if _, _, err := s.Get(ctx, schemaKey); !errors.Is(err, ErrNotFound) {
 		return err

@@ -12,7 +12,8 @@ import (
 
 // A bucket's past balanced maps are stored outside its document, because the document is rewritten
 // for every move. These maps are written once per rebalance, and only serve as hints when the next
-// rebalance plans its map. So an older copy is harmless: at worst, the plan has more moves.
+// rebalance plans its map. So it is harmless if they come from an older copy of the store: at
+// worst, the plan has more moves.
 
 const (
 	balancedPrefix = "balanced/"
@@ -34,15 +35,17 @@ type balancedStored struct {
 	Map     [][]int      `json:"map"`
 }
 
-// Balanced returns the saved balanced maps of the bucket with this UUID, newest first.
-// There may be none.
+// Balanced returns the maps that [Buckets.KeepBalanced] has saved for a bucket, newest first. There
+// may be none. Maps that were saved with another UUID belong to an earlier bucket of the same name,
+// and are left out.
 func (b *Buckets) Balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, error) {
 	past, _, err := b.readBalanced(ctx, bucket, uuid)
 	return past, err
 }
 
-// KeepBalanced saves m as the newest balanced map, replacing any saved map for the same nodes. The
-// two most recent other maps are kept, unless they cannot be read.
+// KeepBalanced saves m as the bucket's newest balanced map, so that a later rebalance can use it as
+// a hint: see [vbmap.Params].Past. It replaces any saved map for the same nodes. Of the other saved
+// maps, the two most recent are kept, unless they cannot be read.
 func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap.Past) error {
 	if err := vbmap.Validate(m.Map, vbmap.Rules{}); err != nil {
 		return fmt.Errorf("bucket %q: %w", bucket, err)

@@ -11,15 +11,18 @@ import (
 )
 
 const (
-	// schemaKey has the format of the whole store. In an older copy it may be lower, but it matches
-	// the rest of that copy, and an adoption raises it if the bucket's settings need that.
+	// schemaKey has the schema version of the whole store. In an older copy of the store it may be
+	// lower, but it is still right for the records in that copy. If a bucket is then adopted whose
+	// settings need a higher version, the adoption raises it.
 	schemaKey = "schema"
-	// epochKey has the last epoch. In an older copy it may be below the epochs that the agents have
-	// seen, so a restore and an adoption raise it: see [firstEpoch].
+	// epochKey has the last epoch that was allocated. In an older copy of the store it may be below
+	// the epochs that the agents have seen, so a restore and an adoption raise it: see
+	// [firstEpoch].
 	epochKey     = "epoch"
 	bucketPrefix = "buckets/"
-	// fillingKey exists while the configured buckets are being created. If an older copy still has
-	// it, the manager only adds the configured nodes and buckets that are missing.
+	// fillingKey exists while the configured buckets are being created. If an older copy of the
+	// store still has it, no harm is done: the manager only adds those configured nodes and buckets
+	// that are missing.
 	fillingKey = "filling"
 )
 
@@ -161,7 +164,8 @@ func (b *Buckets) update(ctx context.Context, bucket string, edit func(doc *Buck
 	}
 }
 
-// SetTarget sets the fast-forward map; nil removes it.
+// SetTarget sets a bucket's fast-forward map, which is the map that a rebalance is working towards.
+// A nil target removes it.
 func (b *Buckets) SetTarget(ctx context.Context, bucket string, target vbmap.Map) error {
 	_, err := b.Update(ctx, bucket, func(doc *BucketDoc) error {
 		doc.Target = target
@@ -179,9 +183,9 @@ func (b *Buckets) SetServers(ctx context.Context, bucket string, servers []strin
 	return err
 }
 
-// Claim fences out lower epochs: from now on, their writes to the bucket are refused, including
-// writes in progress. If a higher epoch has already claimed the bucket, the error is a
-// *[StaleEpochError].
+// Claim records that the operation with the given epoch now owns the bucket. From then on, writes
+// to the bucket with a lower epoch are refused, including writes that are already in progress. If a
+// higher epoch has already claimed the bucket, the error is a *[StaleEpochError].
 func (b *Buckets) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	_, err := b.Update(ctx, bucket, func(doc *BucketDoc) error { return doc.claim(epoch) })
 	return err

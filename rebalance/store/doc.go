@@ -1,15 +1,25 @@
-// Package store keeps a cluster manager's persistent state: the buckets with their
-// maps, and the epochs.
+// Package store keeps a cluster manager's persistent state, such as the buckets and their maps.
 //
-// [Store] is a small interface for storage: values under keys, with compare-and-set and watch.
-// [OpenFile] survives a restart of the manager, and so does [New] on any other [Disk], such as
-// package etcd's; [NewMemory] is for tests, and for managers whose cluster does not outlive them.
-// The interface documents what an implementation must guarantee, and package storetest checks it.
+// [Store] is a small interface for storage: values under keys, with compare-and-set and watch. The
+// interface documents what an implementation must guarantee, and package storetest checks that.
+// There are three ways to get a Store:
 //
-// [Buckets] is the typed layer on top of a Store: bucket documents, whose chains change one by one
-// with compare-and-set, and the counter for epochs.
+//   - [OpenFile] keeps the state in a file, so that it survives a restart of the manager.
+//   - [New] keeps the state on any other [Disk], such as that of package etcd.
+//   - [NewMemory] keeps the state in memory. It is for tests, and for clusters that don't outlive
+//     their manager.
 //
-// A store may be replaced with an older copy while its cluster carries on: see [Restore]. So the
-// definition of each kind of record says what an older copy of it means, and a new kind must say so
-// too.
+// [Buckets] is the typed layer on top of a Store. It keeps a document for each bucket, in which the
+// chains of the map can be changed one by one, with compare-and-set. It also allocates epochs. An
+// epoch is a number that each rebalance, failover or repair takes before it changes a bucket. Once
+// an epoch has claimed a bucket, writes with a lower epoch are refused, so that an abandoned
+// operation can't undo the work of a later one.
+//
+// # Older copies of a store
+//
+// A store may be replaced with an older copy of itself while its cluster carries on. That copy is
+// either restored from a backup with [Restore], which marks it as possibly outdated, or it is a
+// plain copy, such as a copied file, which has no such mark. The definition of each kind of record
+// says what happens if the record comes from an older copy. If you add a kind of record, document
+// that too.
 package store

@@ -15,14 +15,18 @@ import (
 // are converted first; newer ones need a newer program.
 const SchemaVersion = 1
 
-// BucketDoc is everything stored about a bucket, except for its earlier maps.
+// BucketDoc is the stored document of a bucket: its map, its nodes and its collections. The
+// bucket's earlier maps are stored separately.
 //
-// An older copy would give vbuckets a second active. So the manager changes no bucket until it has
-// compared the document with the nodes, and if they have a newer map, an adoption replaces the
-// document. The exceptions are Clients, which is kept up to date anyway, and Collections, which is
-// merged with the nodes' manifests. A bucket that has been deleted since is created again, and is
-// reported to have lost all documents. One that has been created since is unknown until it is
-// adopted.
+// If the document comes from an older copy of the store, applying its map could give vbuckets a
+// second active. So the manager changes no bucket until it has compared the document with the
+// nodes. If the nodes have a newer map, the bucket has to be adopted, which replaces the document.
+// Two fields need no adoption: the manager keeps Clients up to date anyway, and it merges
+// Collections with the nodes' manifests.
+//
+// If a bucket was deleted after the older copy was made, the manager creates it again, and reports
+// that it has lost all documents. If a bucket was created after the copy was made, the manager
+// doesn't know it until it is adopted.
 type BucketDoc struct {
 	// Name and UUID identify the bucket. If a bucket is deleted and created again, it
 	// gets a new UUID.

@@ -14,11 +14,15 @@ const erasuresKey = "erasures"
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
-// The nodes may have carried out the erasures in an older copy of the store, and have new
-// documents. So [Restore] drops all erasures, and the manager drops those of a bucket that it
-// adopts, or that is listed in [Buckets.Copied] when it starts. A node that has really missed the
-// erasure then keeps its documents. In a plain copy, the nodes' newer map stops the erasure. But if
-// all engines have restarted and lost that map, nothing shows that the erasure is over, and it is
+// An erasure from an older copy of the store is dangerous: the nodes may have carried it out long
+// ago, and have new documents by now. So [Restore] drops all erasures. The manager also drops a
+// bucket's erasures when it adopts the bucket, or if the bucket is listed in [Buckets.Copied] when
+// the manager starts. The price is that a node which has really missed the erasure keeps its
+// documents.
+//
+// If the older store is a plain copy rather than a restored one, the manager notices that the nodes
+// have a newer map, and doesn't carry out the erasure. But engines lose their map when they
+// restart. If all of them have restarted, nothing shows that the erasure is over, and it is
 // repeated.
 type Erasure struct {
 	Bucket string `json:"bucket"`
@@ -59,8 +63,9 @@ func (b *Buckets) erasures(ctx context.Context) (doc erasuresDocument, revision 
 	return doc, revision, err
 }
 
-// ChangeErasures edits the list, drops erasures that all nodes have carried out, and returns the
-// rest. If the list is changed concurrently, edit is called again with the new one.
+// ChangeErasures calls edit with the list of incomplete erasures, and stores the list that edit
+// returns. It first drops the erasures that have no nodes left, and it returns the list as stored.
+// If the list is changed concurrently, edit is called again with the new list.
 func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
 	for {
 		doc, revision, err := b.erasures(ctx)

@@ -8,9 +8,10 @@ import (
 // gapsPrefix is the key prefix for records of the changes that copies may be missing. These records
 // are kept outside the bucket's document, because clients need no new map when a record changes.
 //
-// The manager corrects an older copy of such a record when it starts on a restored store, and when
-// it adopts the bucket. Possible losses that were found after the copy was made are no longer
-// reported, and an engine that has restarted since may be reported as a possible loss.
+// If such a record comes from an older copy of the store, the manager corrects it: when it starts
+// on a restored store, and when it adopts the bucket. Two inaccuracies remain. Possible losses that
+// were found after the copy was made are no longer reported. And if an engine has restarted since
+// then, the manager may report a possible loss for that restart.
 const gapsPrefix = "gaps/"
 
 // Gaps returns the record that [Buckets.KeepGaps] last stored for a bucket, nil if there is none.

@@ -12,8 +12,9 @@ import (
 // lower revision, so it gets a new, higher generation.
 
 const (
-	// generationKey has the generation. An older copy may have missed some, but [nextGeneration]
-	// uses the clock, and an adoption also passes the generation of the nodes' map.
+	// generationKey has the store's generation. An older copy of the store may not know of later
+	// generations. Its next generation is still higher than those, because [nextGeneration] uses
+	// the clock, and because an adoption also takes the generation of the nodes' map into account.
 	generationKey = "generation"
 	// copiedKey has the result of [Buckets.Copied]. An older copy may list a bucket that has been
 	// confirmed since, which only makes the manager check that bucket again.
@@ -22,7 +23,10 @@ const (
 	firstGeneration = 1
 )
 
-// Version is the version of a published map.
+// Version is the version of a map that has been published to nodes and clients. Revision is the
+// revision of the bucket's document in the store. Generation increases when the store is restored
+// or renewed, because a restored store may reuse revisions. Versions are ordered by Generation, and
+// then by Revision.
 type Version struct {
 	Generation uint64 `json:"generation"`
 	Revision   uint64 `json:"revision"`
@@ -42,9 +46,10 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 	return max(found.value, firstGeneration), err
 }
 
-// Copied returns the versions of the buckets that were restored from a backup and have not been
-// confirmed since. Before changing such a bucket, check that its nodes have no newer version of the
-// map, and then call [Buckets.Confirm].
+// Copied returns the buckets whose documents may be outdated, because the store has been restored
+// from a backup or renewed, and that have not been confirmed since. It maps each bucket's name to
+// the version that its document had at that time. Before changing such a bucket, check that its
+// nodes have no newer version of the map, and then call [Buckets.Confirm].
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 	copied, _, err := copiedVersions(ctx, b.store)
 	return copied, err
@@ -56,7 +61,8 @@ func copiedVersions(ctx context.Context, s Store) (copied map[string]Version, re
 	return copied, revision, err
 }
 
-// Confirm records that a bucket's document is the newest version in the cluster.
+// Confirm records that no node has a newer map than a bucket's document. That removes the bucket
+// from [Buckets.Copied].
 func (b *Buckets) Confirm(ctx context.Context, bucket string) error {
 	return changeCopied(ctx, b.store, func(copied map[string]Version) { delete(copied, bucket) })
 }
@@ -78,10 +84,12 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 	}
 }
 
-// Renew starts a new generation and returns its number, which is higher than all earlier
-// generations of the store and higher than the published argument. Pass the generation of the map
-// on the nodes as published, if they have a map. Renew first records the current version of each
-// bucket, for [Buckets.Copied].
+// Renew starts a new generation of a store that may be outdated, so that the maps published from
+// now on count as newer than all earlier ones. It returns the new generation, which is higher than
+// all earlier generations of the store, and higher than the argument published. For that argument,
+// pass the generation of the map on the nodes, or 0 if they have no map.
+//
+// Renew also adds all buckets to [Buckets.Copied], with their current versions.
 func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	old, err := b.Generation(ctx)
 	if err != nil {

@@ -47,14 +47,16 @@ func isSupported(format uint64) bool {
 	return format >= SchemaVersion && format <= bucketSettingsFormat
 }
 
-// Format returns the schema version of the whole store. It never falls.
+// Format returns the schema version of the whole store, which decides which releases can open the
+// store. The first use of certain features raises that version, and nothing lowers it.
 func (b *Buckets) Format(ctx context.Context) (uint64, error) {
 	found, err := readCounter(ctx, b.store, schemaKey)
 	return found.value, err
 }
 
-// OnRollbackEnded sets a function that is called whenever b has raised the schema version so far
-// that another release can't open the store. Set it before other goroutines use b.
+// OnRollbackEnded sets a function that is called whenever b raises the store's schema version so
+// that an older release, which could open the store before, no longer can. The function gets a
+// warning for the operator. Call OnRollbackEnded before other goroutines use b.
 func (b *Buckets) OnRollbackEnded(warn func(warning string)) { b.warn = warn }
 
 // raiseFormat is the only way in which the schema version of an open store changes.
@@ -91,8 +93,10 @@ func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
 	return b.raiseFormat(ctx, bucketKindsFormat)
 }
 
-// RequireBucketSettings prevents programs older than 0.8, which would drop some settings of
-// buckets, from opening the store. If they still can, it first calls check, which may refuse.
+// RequireBucketSettings prevents programs older than 0.8 from opening the store, because they would
+// drop some settings of buckets. Unless those programs are already locked out, it first calls the
+// function check. If check returns an error, RequireBucketSettings returns that error and changes
+// nothing.
 func (b *Buckets) RequireBucketSettings(ctx context.Context, check func() error) error {
 	found, err := readCounter(ctx, b.store, schemaKey)
 	if err != nil || found.value >= bucketSettingsFormat {

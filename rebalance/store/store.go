@@ -86,18 +86,26 @@ type Leased interface {
 	Err() error
 }
 
-// Shared is a [Leased] store that knows which managers are waiting for it.
+// Shared is a [Leased] store that knows which standby managers are waiting to take over its lease.
 //
-// A manager that uses a Shared store steps down if the manager hangs for 10 s. It also steps down
-// if a fit standby is waiting and no agent has been reachable for 10 s, or for a minute if no agent
-// was ever reached. The cluster then stops and closes the store, which must release the lease.
+// A manager that uses a Shared store gives up the lease if it can't do its work, so that a standby
+// can lead. It steps down in these cases:
+//
+//   - It has been hanging for 10 s.
+//   - It has reached no agent for 10 s, and a standby is waiting that is fit to lead. If the
+//     manager has never reached an agent, and knows of no fault of its own, it waits a minute
+//     instead.
+//
+// The cluster then stops and closes the store. Closing the store must release the lease.
 type Shared interface {
 	Leased
+	// Standbys lists the managers that are waiting to become the leader.
 	Standbys(ctx context.Context) ([]Standby, error)
 }
 
-// Replicated is a store that needs a majority of its voters. A machine gets no permission to stop
-// while that would cost the majority, unless it would do so even with all voters up.
+// Replicated is a store that runs on several servers, called voters, and only works while a
+// majority of them is up. The manager uses this interface to protect that majority: a machine gets
+// no permission to stop while a voter on another machine isn't working.
 type Replicated interface {
 	Store
 	// Voters asks each voter whether it works.
@@ -106,7 +114,8 @@ type Replicated interface {
 
 // Voter is a server of a [Replicated] store.
 type Voter struct {
-	// Hosts are the names and addresses of its machine, without ports.
+	// Hosts are the host names and addresses of the voter's machine, without ports. The manager
+	// uses them to tell whether the voter is on the same machine as a node.
 	Hosts []string
 	Works bool
 }
@@ -120,8 +129,9 @@ type Standby struct {
 	// BucketKinds is false if the standby's release is too old to open a store that has had an
 	// ephemeral or Magma bucket.
 	BucketKinds bool `json:"bucket_kinds,omitempty"`
-	// ID distinguishes the standby from a predecessor with the same name and address. Settings
-	// summarises its configuration, for the leader to compare. Both are optional. Since 0.8.
+	// ID distinguishes the standby from an earlier process with the same name and address. Settings
+	// is a summary of the standby's configuration, which the leader compares with its own. Both are
+	// optional. Since 0.8.
 	ID       string `json:"id,omitempty"`
 	Settings string `json:"settings,omitempty"`
 	// BucketSettings is false if the standby's release is older than 0.8: see

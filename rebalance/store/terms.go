@@ -6,17 +6,20 @@ import (
 )
 
 const (
-	// termKey has the last term. In an older copy it may be too low. A restored store has a new
-	// generation, which outranks all earlier terms. A manager with a plain copy stops as soon as an
-	// agent reports a later term.
+	// termKey has the last term that was allocated. In an older copy of the store it may be too
+	// low. That doesn't matter in a restored store, which has a new generation, and so outranks all
+	// terms of earlier generations. A manager whose store is a plain copy stops as soon as an agent
+	// reports a later term.
 	termKey = "term"
-	// replacedKey has a [Replaced]. It only applies to one generation, so a restore ends it. If a
-	// plain copy lacks it, the agents refuse the manager again, unless its new term is the latest.
+	// replacedKey has a [Replaced] record. The record only applies within one generation, so it has
+	// no effect after a restore. A plain copy of the store may lack the record. The manager then
+	// starts, but the agents refuse it again, unless its new term is the latest.
 	replacedKey = "replaced"
 )
 
-// NextTerm allocates a new term number for a manager, larger than every term that this store has
-// allocated before. Agents obey only the manager with the latest term.
+// NextTerm allocates a term, which is the number that identifies one manager's time as the leader.
+// The new term is larger than every term that this store has allocated before. Agents obey only the
+// manager with the latest term.
 func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 	if err := b.raiseFormat(ctx, agentsFormat); err != nil {
 		return 0, err
@@ -27,8 +30,8 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 // Replaced records that a manager's term has ended, because the agents now follow another manager.
 type Replaced struct {
 	Term Version `json:"term"`
-	// Node is the node whose agent reported the replacement. Copied means that the other manager
-	// had the same term.
+	// Node is the node whose agent reported the other manager. Copied means that the other manager
+	// had the same term, so it must have been working on a copy of this store.
 	Node   string `json:"node"`
 	Copied bool   `json:"copied,omitempty"`
 }

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// Undefined is a chain member without a node.
+// Undefined stands for an empty slot in a chain: a copy that no node has. Such a slot is called an
+// undefined member.
 const Undefined = ""
 
 // Chain is the ordered list of a vbucket's copies. Position 0 is the active, the others are

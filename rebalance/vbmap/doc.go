@@ -16,5 +16,6 @@
 //		// move change.VB from change.Old to change.New
 //	}
 //
-// Replication is a star: every replica streams from the active ([WantedStreams]).
+// Despite the name "chain", replicas don't stream from each other. Every replica streams directly
+// from the active: see [WantedStreams].
 package vbmap

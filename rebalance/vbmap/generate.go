@@ -25,25 +25,33 @@ type Params struct {
 	// Replicas is the number of replicas of each vbucket, 0 to [MaxReplicas]. If there are too few
 	// nodes, the remaining positions are [Undefined].
 	Replicas int
-	// MaxSlaves is the maximum number of replica nodes: how many nodes may hold replicas of one
-	// node's actives. 0 means [DefaultMaxReplicaNodes], [NoLimit] any number. It must be at least
-	// Replicas.
+	// MaxSlaves limits over how many nodes the replicas of one node's actives may be spread. These
+	// nodes are called that node's replica nodes. Fewer replica nodes mean fewer connections. 0
+	// means [DefaultMaxReplicaNodes], and [NoLimit] allows any number. Any other value must be at
+	// least Replicas.
 	MaxSlaves int
 	// Nodes are the nodes that should hold data: at least one, each name once, in any order.
 	Nodes []Node
 	// Current is the current map, from which the new one should differ as little as possible; nil
 	// if there is none. Its chains may have any length and members.
 	Current Map
-	// Past are earlier maps of the bucket, newest first, used as hints. In each past map, Generate
-	// first substitutes other nodes for those that are gone. It reuses the result if that map is as
-	// good as a new map for these parameters, and costs no more to reach. A node that is in a past
-	// map but not in the current one is assumed to have kept its data, and gets the same copies
-	// again, all else being equal. Maps that do not fit are ignored.
+	// Past has earlier maps of the bucket, newest first. Generate uses them as hints in two ways,
+	// and ignores the maps that don't fit the other parameters.
+	//
+	// First, it tries to reuse a past map, after substituting current nodes for any nodes that are
+	// gone. It returns that map if it is as good as a newly generated map, and costs no more to
+	// reach.
+	//
+	// Second, it assumes that a node which is in a past map, but not in the current map, has kept
+	// its data. All else being equal, that node gets the same copies again.
 	Past []Past
-	// OldCopies lists, by node, the vbuckets of which the node is known to have a copy outside its
-	// chains in Current. Such a copy only has to catch up, so it is preferred to a new one, and a
-	// past map is reused if it needs fewer copies built from scratch, even if it needs more moves.
-	// For the nodes listed, this replaces the assumption in Past. Unknown nodes are ignored.
+	// OldCopies lists, by node, the vbuckets of which the node is known to have an old copy,
+	// although it isn't in their chains in Current. Such a copy only has to catch up, so Generate
+	// prefers it to building a copy from scratch. It even reuses a past map that needs more moves,
+	// if that map needs fewer copies to be built from scratch.
+	//
+	// For the nodes that it lists, OldCopies replaces what Generate would assume from Past. Nodes
+	// that aren't in Nodes are ignored.
 	OldCopies map[string][]uint16
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as
@@ -64,7 +72,8 @@ const (
 	//
 	// Deprecated: use DefaultMaxReplicaNodes.
 	DefaultMaxSlaves = DefaultMaxReplicaNodes
-	// NoLimit, as MaxSlaves, lets every node hold replicas for every other.
+	// NoLimit is the value of Params.MaxSlaves that lets every node hold replicas for every other
+	// node.
 	NoLimit = -1
 )
 

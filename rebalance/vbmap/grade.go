@@ -152,10 +152,10 @@ func (p *plan) betterThan(other *plan) bool {
 	return slices.Compare(a[:], b[:]) < 0
 }
 
-// noDearerThan reports whether p, which reuses a past map, can replace other, which doesn't. p must
-// be as good, and need no more new copies or changes of actives. It does not matter which nodes get
-// the remainder of the actives. If old copies are known, the copies to build from scratch come
-// first.
+// noDearerThan reports whether the plan p, which reuses a past map, can replace the newly generated
+// plan other. For that, p must be as good as other, and must need no more new copies or changes of
+// actives. It does not matter which nodes get the remainder of the actives. If old copies are
+// known, the number of copies to build from scratch counts before the other costs.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] {

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// Often the best plan is to change nothing, or only to replace nodes.
+// Often the best plan is to change nothing, or only to replace the leaving nodes with new ones.
+// This file tries those two plans.
 
 // keep uses the current map as the plan. It returns false if the map is incomplete, has uneven
 // actives or too many replica nodes.

@@ -9,7 +9,7 @@ import (
 // the copies that it left, a replacement node takes over its predecessor's role, and a rebalance
 // that was stopped half-way continues to the same target.
 
-// Past is a map that was balanced when it was made.
+// Past is an earlier map of a bucket, which was balanced when it was made. See [Params].Past.
 type Past struct {
 	Map Map
 	// Nodes are the nodes that the map was made for, with their groups at the time. Nil means the

@@ -5,8 +5,8 @@ import "slices"
 // Costs of a unit of flow when replicas are placed. Each outweighs all the smaller costs that a
 // single change can save.
 const (
-	// Building more copies on a replica node than an even spread would, or giving the surplus
-	// replica to a node that has a surplus active.
+	// The cost of a slight unevenness: building more copies on a replica node than an even spread
+	// would, or giving an extra replica to a node that already has an extra active.
 	replicaUneven = 1
 	// The cost of building a copy from scratch instead of from an old one.
 	replicaWhole = int64(1) << 12

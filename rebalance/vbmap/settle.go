@@ -2,7 +2,8 @@ package vbmap
 
 import "slices"
 
-// A plan made in steps can often be improved as a whole.
+// A plan that was made in steps, first the actives and then the replicas, can often be made cheaper
+// by placing its copies again with everything in view. This file does that.
 
 // settle makes the plan cheaper where it can.
 func (p *plan) settle() {

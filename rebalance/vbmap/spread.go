@@ -4,9 +4,9 @@ import "slices"
 
 // Two maps that need the same copies and takeovers can take different times to reach, because a
 // node takes part in only a few moves at once, and the busiest node finishes last. A node takes
-// part in every move of a vbucket for which it was active, so it matters which vbuckets change.
-// This pass moves a change to another vbucket if that relieves busy nodes. The numbers of copies
-// and takeovers stay the same.
+// part in every move of a vbucket for which it was active, so it matters which vbuckets change. The
+// code in this file shifts a planned change from one vbucket to another if that relieves busy
+// nodes. The numbers of copies and takeovers stay the same.
 
 const (
 	// A move that builds a copy keeps its nodes busy much longer than one that does not.

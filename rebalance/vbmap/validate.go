@@ -57,7 +57,9 @@ type Rules struct {
 	Copies int
 	// Nodes are the allowed members; nil accepts all.
 	Nodes []string
-	// Complete allows undefined members only if there are fewer Nodes than Copies.
+	// Complete requires every slot of a chain to be filled, as far as there are enough Nodes. A
+	// chain may then only have an undefined member if it already contains as many nodes as Nodes
+	// lists.
 	Complete bool
 }
 
