@@ -163,3 +163,11 @@ func TestAScopeIsNotGivenBackForACollectionThatItsDropMissed(t *testing.T) {
 	assert.Empty(t, w.violation)
 	assert.True(t, w.record().HasContentsOf(Default(0)))
 }
+
+func TestANameWithTwoIDsInNeighbouringManifestsIsAConflict(t *testing.T) {
+	w := worldOf(created(t, "s"), created(t, "s"))
+	w.writeDirectly(w.engines[:1], func(m *Manifest) error { return m.Create("s.b", 0) })
+	w.writeDirectly(w.engines[1:], func(*Manifest) error { return nil })
+	w.writeDirectly(w.engines[1:], func(m *Manifest) error { return m.Create("s.b", 0) })
+	require.ErrorContains(t, Settle(t.Context(), w), "s.b has the ID 9 on n0, but a on n1")
+}

@@ -137,6 +137,12 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 		// from the earlier manifest.
 		return nil
 	}
+	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
+	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
+		// To drop a name and create it again usually takes two manifests. With only one, it is
+		// safer to assume two writers, because a conflict keeps the documents of both.
+		return nil
+	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
 		isAsOld := func(theirs Key) bool { return theirs.IsScope() == k.IsScope() && theirs.ID <= k.ID }
 		return w.has(k) || slices.ContainsFunc(onlyTheirs, isAsOld)
