@@ -34,17 +34,17 @@ type Simulation struct {
 	rng *rand.Rand
 
 	mu       sync.Mutex
-	runnable []turn
+	runnable []step
 	made     uint64
 	steps    int
 }
 
 var _ actors.Resumer = (*Simulation)(nil)
 
-// turn is a scheduled function or a resumed waiter that is ready to run. Scheduled functions are
+// step is a scheduled function or a resumed waiter that is ready to run. Scheduled functions are
 // identified by the order in which they were scheduled. Resumed waiters are identified by their
 // IDs, because they wake up in random order.
-type turn struct {
+type step struct {
 	waited bool
 	key    uint64
 	begin  chan struct{}
@@ -78,11 +78,11 @@ func (s *Simulation) Resume(who uint64) {
 	<-begin
 }
 
-// queue adds a runnable turn, and returns the channel that signals when the turn may begin. The
+// queue adds a runnable step, and returns the channel that signals when the step may begin. The
 // caller holds mu.
 func (s *Simulation) queue(waited bool, key uint64) (begin chan struct{}) {
 	begin = make(chan struct{})
-	s.runnable = append(s.runnable, turn{waited, key, begin})
+	s.runnable = append(s.runnable, step{waited, key, begin})
 	return begin
 }
 
@@ -99,13 +99,13 @@ func (s *Simulation) Run() {
 	}
 }
 
-func (s *Simulation) pick() (turn, bool) {
+func (s *Simulation) pick() (step, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.runnable) == 0 {
-		return turn{}, false
+		return step{}, false
 	}
-	slices.SortFunc(s.runnable, func(a, b turn) int {
+	slices.SortFunc(s.runnable, func(a, b step) int {
 		if a.waited != b.waited {
 			if a.waited {
 				return 1

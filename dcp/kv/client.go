@@ -64,9 +64,10 @@ type Client struct {
 	noDownload error
 	// transferred counts the bytes of requests and answers.
 	transferred atomic.Uint64
-	// firstWaiting is the argument of [Client.HoldBack]. turn is the right to send while it is set.
+	// firstWaiting is the argument of [Client.HoldBack]. While firstWaiting is set, a call must
+	// hold sendLock to send.
 	firstWaiting atomic.Pointer[func([]mcbp.Packet) int]
-	turn         chan struct{}
+	sendLock     chan struct{}
 
 	mu         sync.Mutex
 	calls      map[mcbp.Opaque]*call
@@ -102,7 +103,8 @@ type call struct {
 	bytes     int
 	abandoned bool
 	overrun   bool // there were too many answers; they are lost
-	holdsTurn bool // until its last answer
+	// holdsSendLock means that the call keeps Client.sendLock until its last answer arrives.
+	holdsSendLock bool
 	// An abandoned call has settled, and lastOpaque is the client's latest opaque at that time.
 	settled    chan struct{}
 	lastOpaque uint32
@@ -118,12 +120,12 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		node:  ep.Node,
-		conn:  h.conn,
-		send:  make(chan []byte, sendQueue),
-		done:  make(chan struct{}),
-		turn:  make(chan struct{}, 1),
-		calls: make(map[mcbp.Opaque]*call), abandonedKeys: map[string]int{},
+		node:     ep.Node,
+		conn:     h.conn,
+		send:     make(chan []byte, sendQueue),
+		done:     make(chan struct{}),
+		sendLock: make(chan struct{}, 1),
+		calls:    make(map[mcbp.Opaque]*call), abandonedKeys: map[string]int{},
 		// A func, so that formatting the client cannot print the secrets.
 		redact: h.secrets.redact,
 		bucket: bucket, engineTLS: ep.EngineTLS, noDownload: ep.checkDownload(),
@@ -272,7 +274,7 @@ func (c *Client) DoAll(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 		return nil, nil
 	}
 	if firstWaiting := c.firstWaiting.Load(); firstWaiting != nil {
-		return c.doInTurns(ctx, requests, *firstWaiting)
+		return c.doInParts(ctx, requests, *firstWaiting)
 	}
 	call, err := c.begin(ctx, requests, false)
 	if err != nil {
@@ -492,8 +494,8 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 				}
 			}
 		}
-		if call.holdsTurn && call.open == 0 {
-			<-c.turn
+		if call.holdsSendLock && call.open == 0 {
+			<-c.sendLock
 		}
 		c.settleUpTo(call)
 		c.lastAnswer = time.Now()

@@ -16,8 +16,8 @@ func (c *Client) HoldBack(firstWaiting func(requests []mcbp.Packet) int) {
 	c.firstWaiting.Store(&firstWaiting)
 }
 
-// doInTurns is [Client.DoAll] in parts, each of which ends at a request that may wait.
-func (c *Client) doInTurns(ctx context.Context, requests []mcbp.Packet, firstWaiting func([]mcbp.Packet) int) ([]mcbp.Frame, error) {
+// doInParts is [Client.DoAll] in parts, each of which ends at a request that may wait.
+func (c *Client) doInParts(ctx context.Context, requests []mcbp.Packet, firstWaiting func([]mcbp.Packet) int) ([]mcbp.Frame, error) {
 	answers := make([]mcbp.Frame, 0, len(requests))
 	for size := 0; len(answers) < len(requests); {
 		part := requests[len(answers):]
@@ -25,7 +25,7 @@ func (c *Client) doInTurns(ctx context.Context, requests []mcbp.Packet, firstWai
 		if waiting >= 0 {
 			part = part[:waiting+1]
 		}
-		call, err := c.beginInTurn(ctx, part, waiting >= 0)
+		call, err := c.beginHoldingBack(ctx, part, waiting >= 0)
 		if err != nil {
 			return nil, err
 		}
@@ -44,10 +44,11 @@ func (c *Client) doInTurns(ctx context.Context, requests []mcbp.Packet, firstWai
 	return answers, nil
 }
 
-// beginInTurn waits for the turn to send. A call that may wait keeps it, even if it is abandoned.
-func (c *Client) beginInTurn(ctx context.Context, requests []mcbp.Packet, mayWait bool) (begun *call, err error) {
+// beginHoldingBack takes the send lock, and sends the requests. A call that may wait inside the
+// engine keeps the lock until it is answered, even if its caller abandons it.
+func (c *Client) beginHoldingBack(ctx context.Context, requests []mcbp.Packet, mayWait bool) (begun *call, err error) {
 	select {
-	case c.turn <- struct{}{}:
+	case c.sendLock <- struct{}{}:
 	case <-c.done:
 		return nil, c.Err()
 	case <-ctx.Done():
@@ -57,9 +58,9 @@ func (c *Client) beginInTurn(ctx context.Context, requests []mcbp.Packet, mayWai
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if mayWait && begun != nil && begun.open > 0 {
-			begun.holdsTurn = true
+			begun.holdsSendLock = true
 		} else {
-			<-c.turn
+			<-c.sendLock
 		}
 	}()
 	return c.begin(ctx, requests, false)

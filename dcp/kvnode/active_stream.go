@@ -118,8 +118,8 @@ func (s *activeStream) remaining() uint64 {
 const (
 	// fillLimit is how many bytes a producer gathers for one write.
 	fillLimit = 256 << 10
-	// turnLimit is how many bytes a stream may send per turn.
-	turnLimit = 32 << 10
+	// burstLimit is how many bytes a stream may send before the next stream gets to send.
+	burstLimit = 32 << 10
 )
 
 // fill lets the ready streams send in turn, until the outbox holds enough data for a write or flow
@@ -137,8 +137,8 @@ func (p *producer) fill() {
 	}
 }
 
-// advance takes one turn and reports whether there may be more to send at once. Only the pump calls
-// it, while flow control allows sending.
+// advance sends one burst, and reports whether there may be more to send at once. Only the pump
+// calls it, while flow control allows sending.
 func (s *activeStream) advance() (again bool) {
 	if last := s.last.Load(); last != 0 {
 		s.finish(last)
@@ -252,13 +252,13 @@ func (p *producer) marker(disk bool) mcbp.MarkerVersion {
 	return mcbp.MarkerV20
 }
 
-// sendItems encodes items until the turn is over or flow control stops the stream.
+// sendItems encodes items until the burst is complete or flow control stops the stream.
 func (s *activeStream) sendItems() {
 	window, outstanding := s.p.window.Load(), s.p.outstanding.Load()
 	b := s.p.c.out.begin()
 	before := len(b)
 	written, extra := int64(0), int64(0)
-	for len(s.queue) > 0 && written < turnLimit && (window == 0 || outstanding+written+extra < window) {
+	for len(s.queue) > 0 && written < burstLimit && (window == 0 || outstanding+written+extra < window) {
 		it := s.queue[0].item()
 		s.queue = s.queue[1:]
 		b = s.encode(b, it)

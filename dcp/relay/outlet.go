@@ -14,7 +14,7 @@ import (
 
 // outlet is the writing end of a socket. Two goroutines share it: the direction that forwards
 // frames to the socket, and a goroutine that writes injected frames while that direction is idle. A
-// writer must hold the outlet's lock, called the turn, and releases it only at a frame boundary. A
+// writer must hold the outlet's write lock, and releases it only at a frame boundary. A
 // new holder writes the injected frames first, so that a busy direction cannot starve them.
 type outlet struct {
 	side    Side
@@ -25,12 +25,12 @@ type outlet struct {
 	stall   time.Duration
 	limit   int
 
-	turn   chan struct{} // the write lock; a channel, because it serves waiters in order
-	signal chan struct{} // wakes writeInjected
+	writeLock chan struct{} // a channel, because it serves waiters in order
+	signal    chan struct{} // wakes writeInjected
 
 	accepted atomic.Uint64 // bytes that the socket has accepted
 
-	// Guarded by turn.
+	// Guarded by writeLock.
 	deadline time.Time
 	spare    []byte
 
@@ -51,7 +51,7 @@ func newOutlet(side Side, conn net.Conn, stall time.Duration, limit int) *outlet
 	_, records := socket.(*tls.Conn)
 	return &outlet{
 		side: side, conn: conn, socket: socket, batched: batched, records: records, stall: stall, limit: limit,
-		turn: make(chan struct{}, 1), signal: make(chan struct{}, 1),
+		writeLock: make(chan struct{}, 1), signal: make(chan struct{}, 1),
 	}
 }
 
@@ -72,7 +72,7 @@ func (o *outlet) inject(frames []byte) error {
 	return nil
 }
 
-// hasInjected reports whether injected frames are waiting for the turn.
+// hasInjected reports whether injected frames are waiting for the write lock.
 func (o *outlet) hasInjected() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -114,29 +114,29 @@ func (o *outlet) writeInjected(ctx context.Context) error {
 	}
 }
 
-// take acquires the turn and writes the injected frames. If it returns an error, the caller does
-// not hold the turn.
+// take acquires the write lock and writes the injected frames. If it returns an error, the caller
+// does not hold the write lock.
 func (o *outlet) take(ctx context.Context) error {
 	select {
-	case o.turn <- struct{}{}:
-		return o.beginTurn()
+	case o.writeLock <- struct{}{}:
+		return o.drainOrGive()
 	default:
 	}
 	select {
-	case o.turn <- struct{}{}:
-		return o.beginTurn()
+	case o.writeLock <- struct{}{}:
+		return o.drainOrGive()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
 // takeWatched is like take, for frames that have no other stall detection. It fails with
-// [ErrStalled] if the turn is held for a half-written frame, and the socket accepts no bytes for
-// the whole stall timeout.
+// [ErrStalled] if the write lock is held for a half-written frame, and the socket accepts no bytes
+// for the whole stall timeout.
 func (o *outlet) takeWatched(ctx context.Context) error {
 	select {
-	case o.turn <- struct{}{}:
-		return o.beginTurn()
+	case o.writeLock <- struct{}{}:
+		return o.drainOrGive()
 	default:
 	}
 	ticker := time.NewTicker(o.stall / 8)
@@ -144,8 +144,8 @@ func (o *outlet) takeWatched(ctx context.Context) error {
 	accepted, waiting := o.accepted.Load(), time.Now()
 	for {
 		select {
-		case o.turn <- struct{}{}:
-			return o.beginTurn()
+		case o.writeLock <- struct{}{}:
+			return o.drainOrGive()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-ticker.C:
@@ -158,7 +158,9 @@ func (o *outlet) takeWatched(ctx context.Context) error {
 	}
 }
 
-func (o *outlet) beginTurn() error {
+// drainOrGive writes the injected frames for a new holder of the write lock. If that fails, it
+// releases the lock.
+func (o *outlet) drainOrGive() error {
 	if err := o.drain(); err != nil {
 		o.give()
 		return err
@@ -166,10 +168,10 @@ func (o *outlet) beginTurn() error {
 	return nil
 }
 
-// give releases the turn.
-func (o *outlet) give() { <-o.turn }
+// give releases the write lock.
+func (o *outlet) give() { <-o.writeLock }
 
-// drain writes all injected frames. The caller holds o.turn.
+// drain writes all injected frames. The caller holds o.writeLock.
 func (o *outlet) drain() error {
 	for {
 		o.mu.Lock()
@@ -197,7 +199,7 @@ func (o *outlet) drain() error {
 // tlsRecord is the largest write to a TLS connection, in bytes: one record.
 const tlsRecord = 16 << 10
 
-// write writes all of b, or returns a *[Failure]. The caller has the turn.
+// write writes all of b, or returns a *[Failure]. The caller has the write lock.
 func (o *outlet) write(b []byte) error {
 	if o.batched == nil {
 		return o.send(b)

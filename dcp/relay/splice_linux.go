@@ -91,7 +91,7 @@ func (s *splicer) splice(from, to int) bool {
 }
 
 // move moves 1 to n bytes of a frame. If it returns 0 without an error, the kernel cannot do it and
-// the caller has to copy. The caller has the outlet's turn.
+// the caller has to copy. The caller has the outlet's write lock.
 func (s *splicer) move(n int) (moved int, err error) {
 	if s == nil || s.unusable || !s.acquire() {
 		return 0, nil

@@ -305,7 +305,7 @@ func (w *walk) refuse(ctx context.Context, reason error) error {
 
 // stream forwards the current frame without assembling it, and then any long frames that directly
 // follow. missing is the number of the frame's bytes that have not arrived yet. stream holds the
-// turn from the first byte of a frame to the last, so that nothing is injected in the middle.
+// write lock from the first byte of a frame to the last, so that nothing is injected in the middle.
 func (w *walk) stream(ctx context.Context, missing int) error {
 	w.publish()
 	if err := w.out.take(ctx); err != nil {
@@ -348,7 +348,7 @@ func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 const runLength = 1 << 20
 
 // moveLongFrames moves the rest of the current frame, and any long frames that directly follow it,
-// as they arrive. The caller holds the turn.
+// as they arrive. The caller holds the write lock.
 func (w *walk) moveLongFrames(left int) error {
 	for {
 		left += w.extend(left)

@@ -140,19 +140,19 @@ func (h Hold) handleSent(t *tap, f *Fault, of *observedFrame) error {
 	if of.way == Received {
 		t.s.Settle()
 	}
-	f.hold(of.turn, h.AtMost, t.s.Done())
+	f.hold(of.firings, h.AtMost, t.s.Done())
 	return t.pass(of)
 }
 
-// hold waits until the number of matching frames has reached turn.
-func (f *Fault) hold(turn int, atMost time.Duration, done <-chan struct{}) {
+// hold waits until the given number of matching frames have passed.
+func (f *Fault) hold(frames int, atMost time.Duration, done <-chan struct{}) {
 	timer := time.NewTimer(cmp.Or(atMost, defaultHold))
 	defer timer.Stop()
 	for {
 		f.script.mu.Lock()
 		passed, changed := f.passed, f.changed
 		f.script.mu.Unlock()
-		if passed >= turn {
+		if passed >= frames {
 			return
 		}
 		select {
@@ -365,7 +365,7 @@ func (a Garbage) check(m Match) error {
 
 func (a Garbage) handleSent(t *tap, f *Fault, of *observedFrame) error {
 	n := cmp.Or(a.Bytes, len(of.frame))
-	random := rand.NewChaCha8([32]byte{byte(f.script.seed), byte(f.id), byte(of.turn)})
+	random := rand.NewChaCha8([32]byte{byte(f.script.seed), byte(f.id), byte(of.firings)})
 	scrap := make([]byte, n)
 	_, _ = random.Read(scrap) // never fails
 	scrap[0] &= 0x7f          // 0xxxxxxx

@@ -261,8 +261,8 @@ type observedFrame struct {
 	// before is the opaque of the previous frame of the same kind and vbucket.
 	before    mcbp.Opaque
 	hasBefore bool
-	// turn is how many times the fault has fired, including this time.
-	turn int
+	// firings is how many times the fault has fired, including this time.
+	firings int
 }
 
 func (of *observedFrame) record() Strike {
@@ -279,7 +279,7 @@ func (t *table) strike(of *observedFrame) *Fault {
 		if !f.matches(of) {
 			continue
 		}
-		if of.turn = f.strike(of.record()); of.turn > 0 {
+		if of.firings = f.strike(of.record()); of.firings > 0 {
 			return f
 		}
 	}
