@@ -27,7 +27,7 @@ const (
 
 // busyReboot measures a handover, and the time from the engine's restart until the cluster has
 // settled.
-func (t *turn) busyReboot(buckets, replicas int) map[string]float64 {
+func (t *measurement) busyReboot(buckets, replicas int) map[string]float64 {
 	defer t.startBusy(buckets, replicas)()
 	costs := map[string]float64{}
 	t.measureSwaps(costs, "handover", func() { t.run("engine", "--config", "cluster/n1/agent.yaml", "--hand-over", "--timeout", "10m") })
@@ -39,7 +39,7 @@ func (t *turn) busyReboot(buckets, replicas int) map[string]float64 {
 }
 
 // busyGrowth measures a rebalance to four nodes, and a graceful failover of the new one.
-func (t *turn) busyGrowth() map[string]float64 {
+func (t *measurement) busyGrowth() map[string]float64 {
 	defer t.startBusy(1, 1)()
 	t.addFourthNode()
 	t.must("wait", "--healthy")
@@ -51,7 +51,7 @@ func (t *turn) busyGrowth() map[string]float64 {
 }
 
 // startBusy starts a cluster whose buckets share the writes.
-func (t *turn) startBusy(buckets, replicas int) (stop func()) {
+func (t *measurement) startBusy(buckets, replicas int) (stop func()) {
 	require.Equal(t.t, 4, *costsNodes, "-costs.nodes")
 	t.setSlowness(slowness{diskRate: unlimited})
 	t.startCluster(*costsVBuckets, `- {name: "n3"`, "#", "replicas: 1", fmt.Sprint("replicas: ", replicas))
@@ -82,7 +82,7 @@ func (t *turn) startBusy(buckets, replicas int) (stop func()) {
 
 // writeSteadily overwrites random documents until ctx ends. No batch waits for the one before, so a
 // pause doesn't lower the rate.
-func (t *turn) writeSteadily(ctx context.Context, bucket string, perSecond int) {
+func (t *measurement) writeSteadily(ctx context.Context, bucket string, perSecond int) {
 	const batchSize = 50
 	data := t.documentsOf(bucket)
 	defer data.Close()

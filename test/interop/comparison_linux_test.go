@@ -11,7 +11,7 @@ import (
 
 // comparison returns the CPU time of one pass of the background comparison, beyond that of an idle
 // cluster. The vbuckets are as large as in a bucket with ten million documents of 1 KiB.
-func (t *turn) comparison() map[string]float64 {
+func (t *measurement) comparison() map[string]float64 {
 	const vbuckets, documents = 16, 16 * 10_000
 	t.prepareSwap(vbuckets, documents, 1024)
 	began := time.Now()

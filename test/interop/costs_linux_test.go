@@ -31,8 +31,8 @@ import (
 var (
 	etcd = flag.String("etcd", "",
 		"the program etcd; with it, BenchmarkCosts has three managers, and without it one that keeps its store in a file")
-	costsBefore   = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts takes turns")
-	costsKeep     = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
+	costsBefore   = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts alternates")
+	costsKeep     = flag.String("costs.keep", "", "a folder for the logs and reports of each measurement")
 	costsProfile  = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
 	costsVBuckets = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the rows data and slow")
 	costsNodes    = flag.Int("costs.nodes", 4,
@@ -41,7 +41,7 @@ var (
 )
 
 // BenchmarkCosts measures watching, rebalances and failovers on four nodes, in a cluster as
-// `shearpin init --host` writes it. Each turn has a new cluster. The figures are medians;
+// `shearpin init --host` writes it. Each measurement has a new cluster. The figures are medians;
 // -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With
 // -costs.before, each figure is also reported for that program (before-…), and as a ratio to it
 // (x-…).
@@ -51,34 +51,38 @@ var (
 func BenchmarkCosts(b *testing.B) {
 	for _, row := range []struct {
 		name string
-		run  func(*turn) map[string]float64
+		run  func(*measurement) map[string]float64
 	}{
-		{"watching", (*turn).watching},
-		{"size", (*turn).size},
-		{"faults", (*turn).faults},
-		{"empty", (*turn).emptyMoves},
-		{"data", (*turn).fullMoves},
-		{"comparison", (*turn).comparison},
-		{"sdk", (*turn).movesUnderLoad},
-		{"graceful-one-bucket", (*turn).gracefulAndBack},
-		{"graceful-ten-buckets", func(t *turn) map[string]float64 { return t.graceful(10) }},
-		{"graceful-load", (*turn).gracefulUnderLoad},
-		{"handover", func(t *turn) map[string]float64 { return t.handover(10) }},
-		{"busy-one-replica", func(t *turn) map[string]float64 { return t.busyReboot(1, 1) }},
-		{"busy-two-replicas", func(t *turn) map[string]float64 { return t.busyReboot(1, 2) }},
-		{"busy-three-buckets", func(t *turn) map[string]float64 { return t.busyReboot(3, 2) }},
-		{"busy-growth", (*turn).busyGrowth},
-		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
-		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},
-		{"rebuild-one-bucket", func(t *turn) map[string]float64 { return t.rebuild(1) }},
-		{"rebuild-ten-buckets", func(t *turn) map[string]float64 { return t.rebuild(10) }},
-		{"restart", (*turn).restart},
-		{"slow-disk-2ms", func(t *turn) map[string]float64 { return t.share(slowness{diskRate: 3e6, delay: 2 * time.Millisecond}) }},
-		{"slow-disk-20ms", func(t *turn) map[string]float64 {
+		{"watching", (*measurement).watching},
+		{"size", (*measurement).size},
+		{"faults", (*measurement).faults},
+		{"empty", (*measurement).emptyMoves},
+		{"data", (*measurement).fullMoves},
+		{"comparison", (*measurement).comparison},
+		{"sdk", (*measurement).movesUnderLoad},
+		{"graceful-one-bucket", (*measurement).gracefulAndBack},
+		{"graceful-ten-buckets", func(t *measurement) map[string]float64 { return t.graceful(10) }},
+		{"graceful-load", (*measurement).gracefulUnderLoad},
+		{"handover", func(t *measurement) map[string]float64 { return t.handover(10) }},
+		{"busy-one-replica", func(t *measurement) map[string]float64 { return t.busyReboot(1, 1) }},
+		{"busy-two-replicas", func(t *measurement) map[string]float64 { return t.busyReboot(1, 2) }},
+		{"busy-three-buckets", func(t *measurement) map[string]float64 { return t.busyReboot(3, 2) }},
+		{"busy-growth", (*measurement).busyGrowth},
+		{"kill-one-bucket", func(t *measurement) map[string]float64 { return t.failover(1) }},
+		{"kill-ten-buckets", func(t *measurement) map[string]float64 { return t.failover(10) }},
+		{"rebuild-one-bucket", func(t *measurement) map[string]float64 { return t.rebuild(1) }},
+		{"rebuild-ten-buckets", func(t *measurement) map[string]float64 { return t.rebuild(10) }},
+		{"restart", (*measurement).restart},
+		{"slow-disk-2ms", func(t *measurement) map[string]float64 {
+			return t.share(slowness{diskRate: 3e6, delay: 2 * time.Millisecond})
+		}},
+		{"slow-disk-20ms", func(t *measurement) map[string]float64 {
 			return t.share(slowness{diskRate: 3e6, delay: 20 * time.Millisecond})
 		}},
-		{"slow-link-2ms", func(t *turn) map[string]float64 { return t.share(slowness{linkRate: 2e6, delay: 2 * time.Millisecond}) }},
-		{"slow-link-20ms", func(t *turn) map[string]float64 {
+		{"slow-link-2ms", func(t *measurement) map[string]float64 {
+			return t.share(slowness{linkRate: 2e6, delay: 2 * time.Millisecond})
+		}},
+		{"slow-link-20ms", func(t *measurement) map[string]float64 {
 			return t.share(slowness{linkRate: 2e6, delay: 20 * time.Millisecond})
 		}},
 	} {
@@ -89,9 +93,9 @@ func BenchmarkCosts(b *testing.B) {
 			var costs figures
 			for round := 1; b.Loop(); round++ {
 				if *costsBefore != "" {
-					costs.add("before-", takeTurn(b, *costsBefore, fmt.Sprint(row.name, "-before-", round), row.run))
+					costs.add("before-", measureProgram(b, *costsBefore, fmt.Sprint(row.name, "-before-", round), row.run))
 				}
-				costs.add("", takeTurn(b, current.path("shearpin"), fmt.Sprint(row.name, "-", round), row.run))
+				costs.add("", measureProgram(b, current.path("shearpin"), fmt.Sprint(row.name, "-", round), row.run))
 			}
 			costs.report(b)
 			for unit := range costs {
@@ -103,8 +107,8 @@ func BenchmarkCosts(b *testing.B) {
 	}
 }
 
-// turn is one measurement of one program.
-type turn struct {
+// measurement is one run of a benchmark with one program.
+type measurement struct {
 	*hosts
 	api *control.Client
 	// kept is the folder for its logs and profiles, if there is one.
@@ -113,8 +117,8 @@ type turn struct {
 	prepare func()
 }
 
-func takeTurn(b *testing.B, program, name string, run func(*turn) map[string]float64) map[string]float64 {
-	t := &turn{hosts: &hosts{processCluster: &processCluster{t: b, dir: b.TempDir()}}}
+func measureProgram(b *testing.B, program, name string, run func(*measurement) map[string]float64) map[string]float64 {
+	t := &measurement{hosts: &hosts{processCluster: &processCluster{t: b, dir: b.TempDir()}}}
 	program, err := filepath.Abs(program)
 	require.NoError(b, err)
 	require.NoError(b, os.Symlink(program, t.path("shearpin")))
@@ -134,13 +138,13 @@ func takeTurn(b *testing.B, program, name string, run func(*turn) map[string]flo
 	return run(t)
 }
 
-func (t *turn) keep(name, content string) {
+func (t *measurement) keep(name, content string) {
 	if t.kept != "" {
 		assert.NoError(t.t, os.WriteFile(filepath.Join(t.kept, name), []byte(content), 0o600))
 	}
 }
 
-func (t *turn) startCluster(vbuckets int, edits ...string) {
+func (t *measurement) startCluster(vbuckets int, edits ...string) {
 	managers := 1
 	if *etcd != "" {
 		managers = 3
@@ -152,12 +156,12 @@ func (t *turn) startCluster(vbuckets int, edits ...string) {
 	t.start()
 }
 
-func (t *turn) admin(node int) kv.Endpoint {
+func (t *measurement) admin(node int) kv.Endpoint {
 	return t.endpoint(node, kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(t.read("cluster/n0/password"))})
 }
 
 // prepareSwap starts a cluster with documents on three nodes, and adds the fourth.
-func (t *turn) prepareSwap(vbuckets, documents, size int) {
+func (t *measurement) prepareSwap(vbuckets, documents, size int) {
 	require.Equal(t.t, 4, *costsNodes, "-costs.nodes")
 	t.startCluster(vbuckets, `- {name: "n3"`, "#", "256MiB", fmt.Sprint(256+2*documents*size>>20, "MiB"))
 	t.addFourthNode()
@@ -168,7 +172,7 @@ func (t *turn) prepareSwap(vbuckets, documents, size int) {
 	t.awaitQuiet(t.engines)
 }
 
-func (t *turn) addFourthNode() {
+func (t *measurement) addFourthNode() {
 	system, err := strconv.Atoi(t.system)
 	require.NoError(t.t, err)
 	_, err = t.api.AddNode(t.t.Context(), rebalance.Node{
@@ -178,7 +182,7 @@ func (t *turn) addFourthNode() {
 }
 
 // swap replaces the third node with the fourth, and returns the report and the CPU time.
-func (t *turn) swap() (report *rebalance.Report, used map[string]float64) {
+func (t *measurement) swap() (report *rebalance.Report, used map[string]float64) {
 	var out string
 	used = t.cpuOf("rebalance", t.engines, func() { out = t.must("rebalance", "--keep", "n0,n1,n3", "--json") })
 	t.keep("report.json", out)
@@ -187,7 +191,7 @@ func (t *turn) swap() (report *rebalance.Report, used map[string]float64) {
 }
 
 // cpuOf returns the seconds of CPU time that each kind of process uses during some work.
-func (t *turn) cpuOf(name string, engines []*process, work func()) map[string]float64 {
+func (t *measurement) cpuOf(name string, engines []*process, work func()) map[string]float64 {
 	kinds := map[string][]*process{"engines": engines, "managers": t.managers, "own": slices.Concat(t.managers, t.agents)}
 	if t.etcd != nil {
 		kinds["etcd"] = t.etcd
@@ -207,7 +211,7 @@ func (t *turn) cpuOf(name string, engines []*process, work func()) map[string]fl
 }
 
 // profile uses perf, which also sees the kernel, and needs no help from the programs.
-func (t *turn) profile(name string, processes []*process) (stop func()) {
+func (t *measurement) profile(name string, processes []*process) (stop func()) {
 	var pids []string
 	var legend strings.Builder
 	for _, p := range processes {
@@ -236,7 +240,7 @@ func perUnit(report *rebalance.Report, used map[string]float64, unit string, amo
 	return costs
 }
 
-func (t *turn) emptyMoves() map[string]float64 {
+func (t *measurement) emptyMoves() map[string]float64 {
 	t.prepareSwap(*costsVBuckets, 10**costsVBuckets, 256)
 	toAgents, toEngines := t.agentRequests(), t.engineRequests(0, 1)
 	report, used := t.swap()
@@ -252,13 +256,13 @@ func (t *turn) emptyMoves() map[string]float64 {
 }
 
 // agentRequests counts the requests that the manager has logged so far.
-func (t *turn) agentRequests() int {
+func (t *measurement) agentRequests() int {
 	return strings.Count(t.read("manager.log"), "wrote DATA")
 }
 
 // engineRequests counts the requests for the first bucket that real engines have answered so far.
 // Embedded nodes don't count them.
-func (t *turn) engineRequests(nodes ...int) (sum int) {
+func (t *measurement) engineRequests(nodes ...int) (sum int) {
 	for _, node := range nodes {
 		requests, _ := t.engineTraffic(node, "orders")
 		sum += requests
@@ -268,7 +272,7 @@ func (t *turn) engineRequests(nodes ...int) (sum int) {
 
 // engineTraffic returns how many requests for some buckets a real engine has answered so far, and
 // how many bytes it has read and written for them.
-func (t *turn) engineTraffic(node int, buckets ...string) (requests, bytes int) {
+func (t *measurement) engineTraffic(node int, buckets ...string) (requests, bytes int) {
 	if *engine == "" {
 		return 0, 0
 	}
@@ -295,7 +299,7 @@ func (t *turn) engineTraffic(node int, buckets ...string) (requests, bytes int) 
 	return requests, bytes
 }
 
-func (t *turn) fullMoves() map[string]float64 {
+func (t *measurement) fullMoves() map[string]float64 {
 	const size, megabytesEach = 4096, 19
 	vbuckets := max(3, *costsMegabytes*3/2/megabytesEach) // the node has a copy of two thirds of the vbuckets
 	t.prepareSwap(vbuckets, vbuckets*megabytesEach*1e6/size, size)
@@ -303,7 +307,7 @@ func (t *turn) fullMoves() map[string]float64 {
 	return perUnit(report, used, "s/GB", float64(len(newCopies(report)))*megabytesEach/1000)
 }
 
-func (t *turn) movesUnderLoad() map[string]float64 {
+func (t *measurement) movesUnderLoad() map[string]float64 {
 	documents := 10 * *costsVBuckets
 	t.prepareSwap(*costsVBuckets, documents, 256)
 	return t.underLoad(documents, func() { t.swap() })
@@ -311,7 +315,7 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 
 // underLoad has an unmodified SDK begin 200 reads and 200 writes per second during some work. No
 // request waits for another, so a slow one hides none.
-func (t *turn) underLoad(documents int, work func()) map[string]float64 {
+func (t *measurement) underLoad(documents int, work func()) map[string]float64 {
 	sdk := t.connectSDK(t.user("add", "load", "--role", "bucket_full_access:*"))
 	defer func() { assert.NoError(t.t, sdk.Close(nil)) }()
 	bucket := sdk.Bucket("orders")
@@ -356,7 +360,7 @@ func (t *turn) underLoad(documents int, work func()) map[string]float64 {
 
 // failover kills an engine, and returns the times until all vbuckets take writes, and until all
 // have their replica again. The failover and the rebuild are each set to begin after a second.
-func (t *turn) failover(buckets int) map[string]float64 {
+func (t *measurement) failover(buckets int) map[string]float64 {
 	ctx, names := t.t.Context(), t.startBuckets(buckets)
 	for i, engine := range t.engines {
 		engine.addr = t.admin(i).Addr
@@ -399,7 +403,7 @@ func (t *turn) failover(buckets int) map[string]float64 {
 }
 
 // awaitRebuild waits until all chains of a bucket are complete without a lost node.
-func (t *turn) awaitRebuild(bucket, lost string, deadline time.Time) {
+func (t *measurement) awaitRebuild(bucket, lost string, deadline time.Time) {
 	ticks := time.NewTicker(200 * time.Millisecond)
 	defer ticks.Stop()
 	for ; ; <-ticks.C {

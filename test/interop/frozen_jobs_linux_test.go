@@ -40,7 +40,7 @@ const (
 
 // frozenCluster has a single vbucket, so that a job and the client meet in it.
 type frozenCluster struct {
-	*turn
+	*measurement
 	// active, replica and spare are the numbers of the nodes, and stats has a connection to each.
 	active, replica, spare int
 	stats                  []*kv.Client
@@ -120,7 +120,7 @@ func startFrozenCluster(t *testing.T, kind rebalance.BucketKind) *frozenCluster 
 	if kind == rebalance.Ephemeral {
 		settings = "256MiB\n    kind: ephemeral"
 	}
-	c := &frozenCluster{turn: &turn{hosts: initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 1", "256MiB", settings)}}
+	c := &frozenCluster{measurement: &measurement{hosts: initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 1", "256MiB", settings)}}
 	c.api = control.NewSocketClient(c.path("c.sock"))
 	t.Cleanup(c.api.Close)
 	c.start()

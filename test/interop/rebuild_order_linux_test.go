@@ -24,7 +24,7 @@ import (
 func TestReplicasAreRebuiltWithLeastWork(t *testing.T) {
 	needs.That(t, *engine != "" && *diskRate > 0, "-engine and -disk.rate")
 	const vbuckets, size = 32, 16_000
-	s := &turn{hosts: &hosts{processCluster: newEmptyCluster(t)}}
+	s := &measurement{hosts: &hosts{processCluster: newEmptyCluster(t)}}
 	s.api = control.NewSocketClient(s.path("c.sock"))
 	defer s.api.Close()
 	slow := s.slowness()
@@ -134,7 +134,7 @@ func TestReplicasAreRebuiltWithLeastWork(t *testing.T) {
 func TestReusedCopyDoesNotResurrectDeletedDocuments(t *testing.T) {
 	needs.That(t, *engine != "", "-engine, because embedded nodes purge no tombstones")
 	const documents = 256
-	c := &turn{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", "vbuckets: 8", "auto_failover:", "#")}
+	c := &measurement{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", "vbuckets: 8", "auto_failover:", "#")}
 	c.api = control.NewSocketClient(c.path("c.sock"))
 	defer c.api.Close()
 	c.start()
@@ -163,7 +163,7 @@ func TestReusedCopyDoesNotResurrectDeletedDocuments(t *testing.T) {
 	}
 }
 
-func (t *turn) purgeTombstones(node int) {
+func (t *measurement) purgeTombstones(node int) {
 	ctx := t.t.Context()
 	client, err := kv.Connect(ctx, t.admin(node), "orders")
 	require.NoError(t.t, err)

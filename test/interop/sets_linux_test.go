@@ -24,7 +24,7 @@ var setsAgent = flag.String("sets.agent", "", "the shearpin of another release, 
 // some of the new replicas become active.
 func TestMoveSetKeepsDurableWrites(t *testing.T) {
 	const vbuckets, documents = 64, 512
-	c := &turn{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets), "auto_failover:", "#")}
+	c := &measurement{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets), "auto_failover:", "#")}
 	c.api = control.NewSocketClient(c.path("c.sock"))
 	defer c.api.Close()
 	if *setsAgent != "" {
@@ -77,7 +77,7 @@ func TestMoveSetKeepsDurableWrites(t *testing.T) {
 }
 
 // rebuild measures the rebuild alone, of buckets with four durable documents for each vbucket.
-func (t *turn) rebuild(buckets int) map[string]float64 {
+func (t *measurement) rebuild(buckets int) map[string]float64 {
 	names := t.startBuckets(buckets)
 	for _, name := range names {
 		t.writeDurably(name, 4**costsVBuckets)
@@ -104,13 +104,13 @@ func (t *turn) rebuild(buckets int) map[string]float64 {
 	return costs
 }
 
-func (t *turn) documentsOf(bucket string) *kvclient.Client {
+func (t *measurement) documentsOf(bucket string) *kvclient.Client {
 	at := t.admin(0)
 	return kvclient.New(kvclient.Options{Bucket: bucket, Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 }
 
 // writeDurably writes documents whose values are their keys.
-func (t *turn) writeDurably(bucket string, documents int) {
+func (t *measurement) writeDurably(bucket string, documents int) {
 	const writers = 16
 	data := t.documentsOf(bucket)
 	defer data.Close()
@@ -128,7 +128,7 @@ func (t *turn) writeDurably(bucket string, documents int) {
 }
 
 // loseNode kills an engine and waits for its automatic failover. The rebuild is held back.
-func (t *turn) loseNode(node int) {
+func (t *measurement) loseNode(node int) {
 	t.must("wait", "--healthy")
 	t.must("auto-failover", "on", "--after", "3s", "--rebuild-after", "1h")
 	t.engines[node].kill()
@@ -144,8 +144,8 @@ func (t *turn) loseNode(node int) {
 	t.must("wait", "--idle")
 }
 
-// rebuildWithout lets the rebuild after [turn.loseNode] begin, and waits for its end.
-func (t *turn) rebuildWithout(lost string, buckets ...string) {
+// rebuildWithout lets the rebuild after [measurement.loseNode] begin, and waits for its end.
+func (t *measurement) rebuildWithout(lost string, buckets ...string) {
 	t.must("auto-failover", "on", "--rebuild-after", "1s")
 	for _, name := range buckets {
 		t.awaitRebuild(name, lost, time.Now().Add(time.Duration(len(buckets))*killTimeout))
@@ -154,7 +154,7 @@ func (t *turn) rebuildWithout(lost string, buckets ...string) {
 }
 
 // storeWrites returns the newest revision in the manager's file, or 0 with etcd.
-func (t *turn) storeWrites() (revision uint64) {
+func (t *measurement) storeWrites() (revision uint64) {
 	if t.etcd != nil {
 		return 0
 	}

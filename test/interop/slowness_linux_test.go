@@ -22,7 +22,7 @@ const unlimited = math.MaxInt64
 
 // restart returns how long a crashed engine needs until all its actives take writes, without a
 // delay and over links of 50 ms. The difference gives the number of round trips in a row.
-func (t *turn) restart() map[string]float64 {
+func (t *measurement) restart() map[string]float64 {
 	const delay = 50 * time.Millisecond
 	t.setSlowness(slowness{linkRate: unlimited})
 	t.startBuckets(1)
@@ -42,7 +42,7 @@ func (t *turn) restart() map[string]float64 {
 
 // crashAndWrite returns the seconds from an engine's restart until each of its actives has taken a
 // write. Clients have no delay.
-func (t *turn) crashAndWrite(node int) float64 {
+func (t *measurement) crashAndWrite(node int) float64 {
 	ctx, victim := t.t.Context(), t.engines[node]
 	m, err := t.api.Map(ctx, "orders")
 	require.NoError(t.t, err)
@@ -68,7 +68,7 @@ func (t *turn) crashAndWrite(node int) float64 {
 // share returns the percentage of the busiest disk or link that a swap rebalance uses, and then a
 // rebuild. slow has a rate for either disks or links. Only the documents' values count, not what
 // protocols and file formats add.
-func (t *turn) share(slow slowness) map[string]float64 {
+func (t *measurement) share(slow slowness) map[string]float64 {
 	const vbuckets, documentsEach, size = 64, 64, 16_000
 	loading := slowness{linkRate: unlimited}
 	if slow.diskRate > 0 {

@@ -11,7 +11,7 @@ import (
 )
 
 // startFilled starts a cluster whose buckets have four documents for each vbucket.
-func (t *turn) startFilled(buckets int) (documents int) {
+func (t *measurement) startFilled(buckets int) (documents int) {
 	documents = 4 * *costsVBuckets
 	for _, name := range t.startBuckets(buckets) {
 		data := t.documentsOf(name)
@@ -23,7 +23,7 @@ func (t *turn) startFilled(buckets int) (documents int) {
 }
 
 // graceful measures a graceful failover.
-func (t *turn) graceful(buckets int) map[string]float64 {
+func (t *measurement) graceful(buckets int) map[string]float64 {
 	t.startFilled(buckets)
 	costs := map[string]float64{}
 	t.measureSwaps(costs, "graceful", func() { t.must("failover", "--graceful", "n3") })
@@ -31,7 +31,7 @@ func (t *turn) graceful(buckets int) map[string]float64 {
 }
 
 // gracefulAndBack also measures the return of the node.
-func (t *turn) gracefulAndBack() map[string]float64 {
+func (t *measurement) gracefulAndBack() map[string]float64 {
 	costs := t.graceful(1)
 	t.must("add-back", "n3")
 	t.measureSwaps(costs, "return", func() { t.must("rebalance") })
@@ -39,7 +39,7 @@ func (t *turn) gracefulAndBack() map[string]float64 {
 }
 
 // handover measures how long a clean stop is delayed.
-func (t *turn) handover(buckets int) map[string]float64 {
+func (t *measurement) handover(buckets int) map[string]float64 {
 	t.startFilled(buckets)
 	t.must("auto-failover", "on", "--add-back-after", "1m", "--hand-over")
 	costs := map[string]float64{}
@@ -50,13 +50,13 @@ func (t *turn) handover(buckets int) map[string]float64 {
 }
 
 // gracefulUnderLoad returns the latencies of an SDK during a graceful failover.
-func (t *turn) gracefulUnderLoad() map[string]float64 {
+func (t *measurement) gracefulUnderLoad() map[string]float64 {
 	return t.underLoad(t.startFilled(1), func() { t.must("failover", "--graceful", "n3") })
 }
 
 // measureSwaps adds the costs of work, which runs one rebalance. A pause lasts from the start of a
 // vbucket's takeover until its new chain is stored.
-func (t *turn) measureSwaps(costs map[string]float64, name string, work func()) {
+func (t *measurement) measureSwaps(costs map[string]float64, name string, work func()) {
 	used := t.cpuOf(name, t.engines, func() {
 		began := time.Now()
 		work()

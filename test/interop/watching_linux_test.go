@@ -31,7 +31,7 @@ var (
 
 // startBuckets starts a healthy cluster without automatic failover, and returns the
 // names of its buckets.
-func (t *turn) startBuckets(count int) []string {
+func (t *measurement) startBuckets(count int) []string {
 	names := []string{"orders"}
 	t.startCluster(*costsVBuckets, "auto_failover:", "#")
 	for i := 1; i < count; i++ {
@@ -45,7 +45,7 @@ func (t *turn) startBuckets(count int) []string {
 // watching returns the percentage of a core that each kind of process uses: without clients, with
 // 100 writes per second to one bucket, and with managers and agents frozen. "watching" is all CPU
 // time beyond that of the unwatched engines.
-func (t *turn) watching() map[string]float64 {
+func (t *measurement) watching() map[string]float64 {
 	buckets := t.startBuckets(*costsBuckets)
 	t.must("auto-failover", "on")
 	t.awaitQuiet(t.engines)
@@ -93,7 +93,7 @@ func (t *turn) watching() map[string]float64 {
 // size returns what one manager and one agent need in an idle cluster, how long its status takes,
 // and how long an automatic failover takes beyond its timeout. The last figure can be negative,
 // because the timeout begins with the node's last answer, up to a second before the kill.
-func (t *turn) size() map[string]float64 {
+func (t *measurement) size() map[string]float64 {
 	const after = 15 * time.Second
 	t.startBuckets(*costsBuckets)
 	t.must("auto-failover", "on", "--after", after.String(), "--rebuild-after", "1h")
@@ -124,7 +124,7 @@ func (t *turn) size() map[string]float64 {
 }
 
 // mebibytes returns the resident memory of a process, without its mapped files.
-func (t *turn) mebibytes(p *process) float64 {
+func (t *measurement) mebibytes(p *process) float64 {
 	status, err := os.ReadFile("/proc/" + p.pid(t.t) + "/status")
 	require.NoError(t.t, err)
 	_, line, _ := strings.Cut(string(status), "RssAnon:")
@@ -138,7 +138,7 @@ func (t *turn) mebibytes(p *process) float64 {
 // link with a round trip of 3 s, a dead engine, a client's first reads, and with -engine a failed
 // disk read or write. The link carries the replications from the last node. All figures but that
 // for the dead engine are the mean of several tries, because they depend on when the polls are due.
-func (t *turn) faults() map[string]float64 {
+func (t *measurement) faults() map[string]float64 {
 	const times = 4
 	last := *costsNodes - 1
 	var l *link
@@ -218,7 +218,7 @@ func hasProblem(problem rebalance.NodeProblem) func(control.Status) bool {
 
 // renameData renames a bucket's directory on every node. Couchstore opens a file for each
 // operation, so its reads and writes then fail.
-func (t *turn) renameData(from, to string) {
+func (t *measurement) renameData(from, to string) {
 	for _, p := range t.engines {
 		dir := t.path("cluster/" + p.name + "/engine/data")
 		require.NoError(t.t, os.Rename(dir+"/"+from, dir+"/"+to))
@@ -227,7 +227,7 @@ func (t *turn) renameData(from, to string) {
 
 // readFromDisk makes an engine read a document from disk. The engine doesn't count that as a
 // client's request, so the bucket stays idle.
-func (t *turn) readFromDisk(data *kvclient.Client, key string) {
+func (t *measurement) readFromDisk(data *kvclient.Client, key string) {
 	require.NoError(t.t, data.Do(t.t.Context(), key, func(ctx context.Context, c *kv.Client, vb uint16) error {
 		return c.Stats(ctx, fmt.Sprint("vkey ", key, " ", vb), func(string, string) {})
 	}))
