@@ -38,7 +38,9 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 		if err := c.checkStandbys(ctx, config); err != nil {
 			return err
 		}
-		return orchestrator.InTurn(ctx, func(ctx context.Context) error { return c.control.CreateBucket(ctx, deep.Copy(config)) })
+		return orchestrator.RetryWhileMembersChange(ctx, func(ctx context.Context) error {
+			return c.control.CreateBucket(ctx, deep.Copy(config))
+		})
 	})
 }
 
@@ -141,7 +143,7 @@ func isConfirmed(options []EraseOption) bool {
 }
 
 func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, options []EraseOption) (BucketChange, error) {
-	return askInTurn(ctx, c, func(ctx context.Context) (BucketChange, error) {
+	return askRetrying(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.Erase(ctx, bucket, deletes, isConfirmed(options))
 	})
 }
@@ -180,7 +182,7 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 		}
 	}
 	adopt := func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) }
-	return c.do(ctx, func(ctx context.Context) error { return orchestrator.InTurn(ctx, adopt) })
+	return c.do(ctx, func(ctx context.Context) error { return orchestrator.RetryWhileMembersChange(ctx, adopt) })
 }
 
 // Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns

@@ -32,7 +32,7 @@ import (
 // would happen. If the rebalance fails or is stopped, replicas may be missing until the next
 // rebalance.
 func (c *Cluster) KeepCopy(ctx context.Context, bucket string, choice CopyChoice) (*Run, error) {
-	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+	run, err := askRetrying(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.KeepCopy(ctx, bucket, deep.Copy(choice), c.comparer.VerifyReplicas)
 	})
 	return (*Run)(run), err

@@ -47,7 +47,7 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 // [Config].KeepRemoved is set. If one KV engine is a member under several names, all but one of the
 // names can be removed; its data stays under the remaining name.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
-	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
 }
 
 // AddBackOption is an option of [Cluster.AddBack].
@@ -76,7 +76,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 			}
 		}
 	}
-	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
 }
 
 // Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that
@@ -126,7 +126,7 @@ func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*
 // [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and
 // with [ErrRebalanceRunning] during a rebalance.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
-	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+	run, err := askRetrying(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.GracefulFailover(ctx, slices.Clone(nodes))
 	})
 	return (*Run)(run), err
@@ -137,7 +137,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 // refused as a whole. It also fails during a rebalance, and with a *[NodeDownError] if any node
 // that holds a bucket is down.
 func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*FailoverReport, error) {
-	return askInTurn(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
+	return askRetrying(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
 		return c.control.CheckGracefulFailover(ctx, slices.Clone(nodes))
 	})
 }
@@ -152,7 +152,7 @@ func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*F
 // [Cluster.RemoveNode], Promote fails while another operation is running. If the vbucket has an
 // active and you want a diverged copy instead, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
 // PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because
@@ -164,7 +164,7 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 // changes each side has. The error is a *[NoKeptCopyError] if there is nothing to promote. Like
 // [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
-	return askInTurn(ctx, c, func(ctx context.Context) (Divergence, error) {
+	return askRetrying(ctx, c, func(ctx context.Context) (Divergence, error) {
 		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
 	})
 }
@@ -202,7 +202,7 @@ func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) erro
 // none. This lets nodes swap addresses; the manager then tells their engines apart by the vbucket
 // copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
-	return c.changeInTurn(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
 }
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node

@@ -28,7 +28,7 @@ import (
 // to a node, doesn't stand in the way. It is stopped in favour of the request, unless the request
 // is refused for another reason.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
-	run, err := askInTurn(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+	run, err := askRetrying(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.Rebalance(ctx, deep.Copy(request))
 	})
 	return (*Run)(run), err
@@ -37,7 +37,7 @@ func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) 
 // Janitor makes the janitor check all buckets now and returns its report. It fails with
 // [ErrRebalanceRunning] while a rebalance runs.
 func (c *Cluster) Janitor(ctx context.Context) (JanitorReport, error) {
-	return askInTurn(ctx, c, c.control.Repair)
+	return askRetrying(ctx, c, c.control.Repair)
 }
 
 // State returns what the cluster is doing. The result is a single word, and cheap to poll. For
@@ -60,7 +60,7 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 // similar error while another operation is running, and with a *[NoActive] for a vbucket that
 // cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
-	return askInTurn(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
+	return askRetrying(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
 }
 
 // PendingRetry returns the rebalance that will be retried, nil if there is none.

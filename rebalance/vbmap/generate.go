@@ -129,7 +129,7 @@ func (p Params) best() *plan {
 		}
 	}
 	for attempt := range p.attempts() {
-		for _, way := range []func(*plan) bool{(*plan).placeInTurn, (*plan).placeTogether} {
+		for _, way := range []func(*plan) bool{(*plan).placeStepwise, (*plan).placeTogether} {
 			candidate := newPlan(p, rand.New(rand.NewPCG(p.Seed, uint64(attempt))))
 			if !way(candidate) {
 				continue

@@ -98,8 +98,8 @@ func (p *plan) read(current Map) {
 	}
 }
 
-// placeInTurn makes the plan step by step. It always succeeds.
-func (p *plan) placeInTurn() bool {
+// placeStepwise makes the plan step by step. It always succeeds.
+func (p *plan) placeStepwise() bool {
 	p.placeActives()
 	p.chooseReplicaNodes()
 	p.placeReplicas()

@@ -26,7 +26,7 @@ func (p *plan) replan() bool {
 		return false
 	}
 	better := *p
-	better.placeInTurn()
+	better.placeStepwise()
 	if !better.betterThan(p) {
 		return false
 	}

@@ -19,8 +19,8 @@ type machine struct {
 	free map[bucketOnNode]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed map[compactFile]bool
-	// turns is the last turn that was given to a wave.
-	turns int
+	// lastTicket is the highest ticket that any wave has been given.
+	lastTicket int
 }
 
 // bucketOnNode is a bucket on a node.
@@ -33,8 +33,9 @@ type wave struct {
 	files   map[uint16]kv.FileSize
 	// failures counts the files that could not be compacted.
 	failures int
-	// turn is its place in the queue of waves. It goes to the back whenever a file is done.
-	turn int
+	// ticket is the wave's place in the queue of waves, where the lowest number is first. The wave
+	// gets a new ticket, and so goes to the back, whenever one of its files is done.
+	ticket int
 }
 
 // maxFailures is the number of failures after which the rest of a wave is dropped.
@@ -86,7 +87,7 @@ func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSiz
 	if !m.isIdle(at) {
 		return nil
 	}
-	wave := &wave{running: map[uint16]bool{}, files: files, turn: m.nextTurn()}
+	wave := &wave{running: map[uint16]bool{}, files: files, ticket: m.nextTicket()}
 	for vb, size := range files {
 		if isFragmented(size, cmp.Or(threshold, m.threshold)) || slices.Contains(also, vb) {
 			wave.waiting = append(wave.waiting, vb)
@@ -109,7 +110,7 @@ func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSiz
 // handleCompactionEnd handles the end of a compaction.
 func (m *machine) handleCompactionEnd(f compactFile, failed bool) []effect {
 	wave := m.waves[f.bucketOnNode]
-	wave.turn = m.nextTurn()
+	wave.ticket = m.nextTicket()
 	delete(wave.running, f.VB)
 	delete(m.failed, f)
 	if failed {
@@ -122,9 +123,9 @@ func (m *machine) handleCompactionEnd(f compactFile, failed bool) []effect {
 	return m.advance(f.Node)
 }
 
-func (m *machine) nextTurn() int {
-	m.turns++
-	return m.turns
+func (m *machine) nextTicket() int {
+	m.lastTicket++
+	return m.lastTicket
 }
 
 // advance starts as many compactions as the node's limit allows. Each goes to the bucket with the
@@ -148,7 +149,7 @@ func (m *machine) advance(node string) (effects []effect) {
 			break
 		}
 		at := slices.MinFunc(ready, func(a, b bucketOnNode) int {
-			return cmp.Or(len(m.waves[a].running)-len(m.waves[b].running), m.waves[a].turn-m.waves[b].turn)
+			return cmp.Or(len(m.waves[a].running)-len(m.waves[b].running), m.waves[a].ticket-m.waves[b].ticket)
 		})
 		wave := m.waves[at]
 		vb := wave.waiting[0]

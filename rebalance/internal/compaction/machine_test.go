@@ -75,7 +75,7 @@ func TestCompactionNeedsRoomForTwiceTheLiveData(t *testing.T) {
 	assert.Len(t, m.handleFilesListed(bucketOnNode{"orders", "n1"}, files, 0), 3, "its free space is unknown")
 }
 
-func TestBucketsTakeTurns(t *testing.T) {
+func TestBucketsAlternate(t *testing.T) {
 	for perNode := 1; perNode <= 3; perNode++ {
 		m := newMachine(30, perNode)
 		files := map[uint16]kv.FileSize{0: file(50), 1: file(50), 2: file(50), 3: file(50), 4: file(50)}

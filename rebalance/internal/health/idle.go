@@ -100,8 +100,8 @@ func (u *usageReader) due(buckets []string) (due, idle []string) {
 		}
 	}
 	slices.SortFunc(idle, func(a, b string) int { return cmp.Compare(u.last[a].number, u.last[b].number) })
-	turn := min(1, len(idle))
-	return slices.Concat(idle[:turn], due), idle[turn:]
+	refreshed := min(1, len(idle))
+	return slices.Concat(idle[:refreshed], due), idle[refreshed:]
 }
 
 func (u *usageReader) requests() (sum uint64) {

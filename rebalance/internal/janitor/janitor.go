@@ -301,15 +301,15 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 			reports = append(reports, cluster.JanitorBucketReport{Errs: []error{err}})
 		}
 	}
-	return append(reports, repairStaggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
-		return work(ctx, request, bucket, awaitTurn)
+	return append(reports, repairStaggered(buckets, func(bucket string, awaitStart func()) cluster.JanitorBucketReport {
+		return work(ctx, request, bucket, awaitStart)
 	})...)
 }
 
-func (p *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+func (p *process) repair(ctx context.Context, request Request, bucket string, awaitStart func()) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
 	options := repair.Options{
-		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitTurn: awaitTurn,
+		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
 	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
 		doc, err := p.Buckets.Get(ctx, bucket)
@@ -317,7 +317,7 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded { // there is no check to share, and the repair should begin with the latest document
-		awaitTurn()
+		awaitStart()
 	}
 	if request.Unattended {
 		options.ConnectTimeout = connectTimeout
@@ -351,8 +351,8 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 }
 
 // resume only opens missing streams.
-func (p *process) resume(ctx context.Context, _ Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
-	awaitTurn()
+func (p *process) resume(ctx context.Context, _ Request, bucket string, awaitStart func()) cluster.JanitorBucketReport {
+	awaitStart()
 	return janitorReport(bucket, p.Resume(ctx, bucket))
 }
 

@@ -14,23 +14,23 @@ const headStart = time.Second
 
 // repairStaggered repairs one bucket after the other, but lets slow repairs overlap. It calls
 // repair for all buckets at once, so that their checks can be batched into the same messages to
-// each node. repair must call awaitTurn before it takes an epoch. Panics are propagated to the
+// each node. repair must call awaitStart before it takes an epoch. Panics are propagated to the
 // caller, so that they crash the janitor and not the program.
 func repairStaggered(
-	buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport,
+	buckets []string, repair func(bucket string, awaitStart func()) cluster.JanitorBucketReport,
 ) []cluster.JanitorBucketReport {
 	reports := make([]cluster.JanitorBucketReport, len(buckets))
-	turns, ended := make([]chan struct{}, len(buckets)), make([]chan struct{}, len(buckets))
+	mayStart, ended := make([]chan struct{}, len(buckets)), make([]chan struct{}, len(buckets))
 	var repairs task.Group
 	for i, bucket := range buckets {
-		turns[i], ended[i] = make(chan struct{}), make(chan struct{})
+		mayStart[i], ended[i] = make(chan struct{}), make(chan struct{})
 		repairs.Go(func() {
 			defer close(ended[i])
-			reports[i] = repair(bucket, func() { <-turns[i] })
+			reports[i] = repair(bucket, func() { <-mayStart[i] })
 		})
 	}
 	for i := range buckets {
-		close(turns[i])
+		close(mayStart[i])
 		select {
 		case <-ended[i]:
 		case <-time.After(headStart):

@@ -15,9 +15,9 @@ func TestBucketRepairsRunSeriallyUnlessSlow(t *testing.T) {
 		began := time.Now()
 		takes := map[string]time.Duration{"quick": time.Millisecond, "slow": time.Minute}
 		reports := repairStaggered([]string{"quick", "slow", "sound", "last"},
-			func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+			func(bucket string, awaitStart func()) cluster.JanitorBucketReport {
 				if bucket != "sound" {
-					awaitTurn()
+					awaitStart()
 				}
 				report := cluster.JanitorBucketReport{Name: bucket + " after " + time.Since(began).String()}
 				<-time.After(takes[bucket])

@@ -42,7 +42,7 @@ const (
 	// maxForm and maxRestore are the maximum sizes of requests, in bytes.
 	maxForm    = 64 << 10
 	maxRestore = 4 << 20
-	// maxChanges limits the requests that wait for their bucket's turn.
+	// maxChanges limits the requests that wait for the lock on their bucket's collections.
 	maxChanges = 512
 )
 
@@ -57,7 +57,7 @@ func (s *Server) collectionRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("DELETE "+scopes+"/{scope}", s.changing(Application, formEdit(drop)))
 	mux.HandleFunc("PATCH "+scopes+"/{scope}/collections/{collection}", s.changing(Application, formEdit(editCollection)))
 	mux.HandleFunc("DELETE "+scopes+"/{scope}/collections/{collection}", s.changing(Application, formEdit(drop)))
-	create, ensure := s.changing(Application, formEdit(createCollection)), s.withTurn(s.ensure)
+	create, ensure := s.changing(Application, formEdit(createCollection)), s.withQueueing(s.ensure)
 	mux.HandleFunc("POST "+scopes+"/{scope}/{what}", func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.PathValue("scope") == "@ensureManifest": // no scope has this name
@@ -81,9 +81,9 @@ func (s *Server) collections(ctx context.Context, w http.ResponseWriter, r *http
 	_, _ = w.Write(m.ForClients()) // fails only if the client has disconnected
 }
 
-// withTurn is like [Server.withAdmission], for requests that queue. They have limits of their own,
-// because an application may create all its collections at once, and SDKs don't retry.
-func (s *Server) withTurn(answer func(w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
+// withQueueing is like [Server.withAdmission], for requests that queue. They have limits of their
+// own, because an application may create all its collections at once, and SDKs don't retry.
+func (s *Server) withQueueing(answer func(w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		bucket := r.PathValue("bucket")
 		if !s.admitWithin(s.logins.unverifiedChanges, w, r, bucket) {
@@ -109,7 +109,7 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request, by Author, edit 
 // changing returns a handler that makes the edit in a request, and answers with the new uid once
 // the nodes have it.
 func (s *Server) changing(by Author, parse func(http.ResponseWriter, *http.Request) (collections.Edit, error)) http.HandlerFunc {
-	return s.withTurn(func(w http.ResponseWriter, r *http.Request, bucket string) {
+	return s.withQueueing(func(w http.ResponseWriter, r *http.Request, bucket string) {
 		err := s.mayChange(r, bucket, by)
 		if errors.Is(err, ErrNoAccess) {
 			refuse(w, http.StatusForbidden, "this user may not change collections")

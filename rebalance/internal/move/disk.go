@@ -35,11 +35,11 @@ type diskWait struct {
 
 // seqnoToPersist returns the seqno that the copies must persist, if the old active is at now.
 //
-// Buckets hand over in turn, but share the disks. So all swaps of a handover wait for the same
-// round: for the writes from before it began. That is as if they had passed their barriers then,
-// and queued since. But a durable write that was acknowledged meanwhile has not needed the new
-// chain, so its vbucket waits for all writes up to now. So does a swap onto a disk that isn't seen
-// to work, because the old seqno may be the last that it ever persists: see [Mover.ShareWait].
+// Buckets hand over one after the other, but share the disks. So all swaps of a handover wait for
+// the same round: for the writes from before it began. That is as if they had passed their barriers
+// then, and queued since. But a durable write that was acknowledged meanwhile has not needed the
+// new chain, so its vbucket waits for all writes up to now. So does a swap onto a disk that isn't
+// seen to work, because the old seqno may be the last that it ever persists: see [Mover.ShareWait].
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
@@ -119,7 +119,7 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	if len(exclude(m.waits.nodes(), d.received...)) > 0 {
 		return nil
 	}
-	d.interval, m.needsTurn = 0, true
+	d.interval, m.mustQueue = 0, true
 	if m.leavesDisksToBarrier() {
 		return append([]Effect{AwaitsDisk{}}, m.advance()...)
 	}
@@ -141,9 +141,9 @@ func (m *Machine) hasPassedDisks() bool {
 
 // Proceed lets a move continue that has reported [Ready].
 func (m *Machine) Proceed() []Effect {
-	if m.over || !m.waits.turn {
+	if m.over || !m.waits.queued {
 		return nil
 	}
-	m.needsTurn = false
+	m.mustQueue = false
 	return m.advance()
 }

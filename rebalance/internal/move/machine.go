@@ -174,9 +174,9 @@ type Machine struct {
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
-	// inSet means that the move is part of a [Set]. needsTurn means that it has reported
-	// [AwaitsDisk].
-	inSet, needsTurn bool
+	// inSet means that the move is part of a [Set]. mustQueue means that the move has
+	// reported [AwaitsDisk], so it has to wait for [Machine.Proceed] once the disks are done.
+	inSet, mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
 	// aborted means that the steps now undo the move. abortedAt is the step at which it
@@ -206,12 +206,12 @@ func (m *Machine) Begin() []Effect { return m.advance() }
 // advance goes to the next step that has something to do.
 func (m *Machine) advance() (effects []Effect) {
 	for {
-		if m.step() == cluster.StepPersist && !m.waits.turn {
+		if m.step() == cluster.StepPersist && !m.waits.queued {
 			effects = append(effects, BackfillDone{})
 		}
-		if m.needsTurn && !m.aborted && m.hasPassedDisks() {
+		if m.mustQueue && !m.aborted && m.hasPassedDisks() {
 			m.waits = newWaits(m.step())
-			m.waits.turn = true
+			m.waits.queued = true
 			return append(effects, Ready{})
 		}
 		m.at++
@@ -380,7 +380,7 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	switch {
 	case m.over || t.Step != m.step():
 		return nil
-	case m.waits.turn: // the moves ahead of it have their own watchdogs
+	case m.waits.queued: // the moves ahead of it have their own watchdogs
 		return nil
 	case t.Kind == Probe:
 		return append([]Effect{m.timer(Probe, "", probePause)}, m.probe()...)

@@ -45,7 +45,7 @@ func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 // vbuckets. The caller reads those copies, and passes them to [Machine.CopiesRead].
 func (m *Machine) WantsCopies() []string {
 	switch step := m.step(); {
-	case m.over, m.waits.turn, step != cluster.StepBackfill && step != cluster.StepPersist && step != cluster.StepBarrier:
+	case m.over, m.waits.queued, step != cluster.StepBackfill && step != cluster.StepPersist && step != cluster.StepBarrier:
 		return nil
 	case m.waits.produced == nil:
 		return []string{m.plan.From}

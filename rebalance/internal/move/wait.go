@@ -28,8 +28,8 @@ type waits struct {
 	// refusals are keyed by consumer.
 	refusals map[string]refusal
 	disk     diskWait
-	// turn means that the step is complete, and the move waits for [Machine.Proceed].
-	turn bool
+	// queued means that the step is complete, and the move waits for [Machine.Proceed].
+	queued bool
 }
 
 // request is an [Ask], or the commit if it has no command.
@@ -80,7 +80,7 @@ func (w *waits) nodes() (nodes []string) {
 }
 
 func (w *waits) String() string {
-	if w.turn {
+	if w.queued {
 		return "its turn: other vbuckets are switching"
 	}
 	var texts []string

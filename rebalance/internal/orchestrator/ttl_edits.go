@@ -10,7 +10,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -20,39 +19,41 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file guards the edits of maximum TTLs, by the rules of package maxttl.
+// This file checks and records the edits of maximum TTLs, both of buckets and of collections.
+// Package maxttl has the rules. A "limit" in this file is a maximum TTL.
 
 const (
-	// ttlCheckTimeout is how long an edit waits for servers and copies. It holds up the
-	// bucket's queue meanwhile.
+	// ttlCheckTimeout is how long an edit waits for servers and copies. The edit holds the
+	// bucket's lock meanwhile, so other edits have to wait too.
 	ttlCheckTimeout  = 5 * time.Second
 	ttlCheckInterval = 200 * time.Millisecond
 )
 
-// ttlEdit is an edit of a limit. It has the bucket's state before the edit.
+// ttlEdit is one edit of a maximum TTL. Its fields hold the bucket's state from before the edit.
 type ttlEdit struct {
 	*Control
 	doc     store.BucketDoc
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
 	history maxttl.History
-	// share is [publish.Publisher.ShareManifest], which must not queue if the edit has the turn.
+	// share is [publish.Publisher.ShareManifest], or the lock's method of that name if the edit
+	// holds the bucket's lock, which it must not wait for again.
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 
 // editTTLs calls edit while no other edit can change the limits of the bucket or its collections.
 func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit) error) error {
-	turn, err := c.Publisher.AwaitTurn(ctx, bucket)
+	lock, err := c.Publisher.LockCollections(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	defer turn.Done()
-	return c.editTTLsIn(ctx, turn, bucket, edit)
+	defer lock.Unlock()
+	return c.editTTLsLocked(ctx, lock, bucket, edit)
 }
 
-// editTTLsIn is editTTLs for a caller that has the bucket's turn.
-func (c *Control) editTTLsIn(ctx context.Context, turn publish.Turn, bucket string, edit func(ttlEdit) error) (err error) {
-	e := ttlEdit{Control: c, share: turn.ShareManifest}
+// editTTLsLocked is editTTLs for a caller that already holds the bucket's lock.
+func (c *Control) editTTLsLocked(ctx context.Context, lock publish.CollectionsLock, bucket string, edit func(ttlEdit) error) (err error) {
+	e := ttlEdit{Control: c, share: lock.ShareManifest}
 	if e.doc, err = c.Buckets.Get(ctx, bucket); err != nil {
 		return err
 	}
@@ -67,54 +68,6 @@ func (c *Control) editTTLsIn(ctx context.Context, turn publish.Turn, bucket stri
 		e.history = maxttl.Unknown(e.limits, !e.stored.TTLRaised.IsZero())
 	}
 	return edit(e)
-}
-
-// ChangeCollections waits for the bucket's turn, and calls [collections.Change]. If checksTTLs is
-// set, the change must follow the rules for maximum TTLs.
-func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTTLs bool, edit collections.Edit) (uid uint64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
-	defer cancel()
-	turn, err := c.Publisher.AwaitTurn(ctx, bucket)
-	if err != nil {
-		return 0, err
-	}
-	defer turn.Done()
-	if !checksTTLs {
-		return turn.Change(ctx, edit, collections.Unguarded)
-	}
-	return turn.Change(ctx, edit, func(next collections.Manifest, commit func() error) error {
-		return c.editTTLsIn(ctx, turn, bucket, func(e ttlEdit) error { return e.guardManifest(ctx, next, commit) })
-	})
-}
-
-// guardManifest calls commit if the limits in m may replace the stored ones now.
-func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, commit func() error) error {
-	next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), m.Text())
-	if err != nil {
-		return err
-	}
-	if err := e.check(ctx, next); errors.Is(err, cluster.ErrInvalidSetting) {
-		return &collections.RefusedError{Reason: err.Error(), Cause: err}
-	} else if err != nil {
-		return &collections.RefusedError{Kind: collections.Temporary, Reason: err.Error()}
-	}
-	if len(e.limits.Modified(next)) > 0 {
-		if err := e.saveHistory(ctx, e.history.After(e.limits, next, e.branches(ctx))); err != nil {
-			return err
-		}
-		defer e.orchestrator().Send(ttlsModified{})
-	} else if e.history == nil { // this is the first manifest, so no modification is unknown
-		if err := e.saveHistory(ctx, maxttl.History{}); err != nil {
-			return err
-		}
-	}
-	err = commit()
-	if (err == nil || errors.Is(err, collections.ErrIncomplete)) && next.Exceed(e.limits) {
-		if _, err := e.recordRaise(ctx, e.stored.TTLRaising); err != nil {
-			return err
-		}
-	}
-	return err
 }
 
 // editBucketTTL carries out an edit that names the bucket's limit. A raise only succeeds once all

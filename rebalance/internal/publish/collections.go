@@ -20,17 +20,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file has each bucket's queue, and the I/O that package collections asks for.
+// This file has the lock on each bucket's collections. It also reads and writes manifests, in the
+// store and on the nodes, on behalf of package collections, which does no I/O itself.
 
 // clientReadTimeout is how long a client's request waits for a node's manifest.
 const clientReadTimeout = 3 * time.Second
 
-// Turn is the right to change a bucket's collections and maximum TTLs.
-type Turn struct {
+// CollectionsLock must be held to change a bucket's collections or maximum TTLs.
+type CollectionsLock struct {
 	publisher *Publisher
 	bucket    string
-	// Done passes the turn on.
-	Done func()
+	// Unlock releases the lock.
+	Unlock func()
 }
 
 var errQueueTimeout = &collections.RefusedError{
@@ -38,59 +39,59 @@ var errQueueTimeout = &collections.RefusedError{
 	Reason: fmt.Sprintf("earlier changes of the collections have taken more than %v", collections.QueueTimeout),
 }
 
-// AwaitTurn waits in the bucket's queue.
-func (p *Publisher) AwaitTurn(ctx context.Context, bucket string) (Turn, error) {
+// LockCollections waits for the bucket's lock, for at most [collections.QueueTimeout].
+func (p *Publisher) LockCollections(ctx context.Context, bucket string) (CollectionsLock, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, collections.QueueTimeout, errQueueTimeout)
 	defer cancel()
-	done, err := p.turns.Take(ctx, bucket, "")
-	return Turn{p, bucket, done}, err
+	unlock, err := p.collectionsLocks.Take(ctx, bucket, "")
+	return CollectionsLock{p, bucket, unlock}, err
 }
 
 // Change is [collections.Change] for the bucket's servers.
 //
 // A held bucket gets no change. But applications often create their collections at each start, and
 // expect to hear that they exist. So a request that would fail anyway gets its usual error.
-func (t Turn) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
-	m := t.publisher.forClient(t.bucket)
+func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
+	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
 	if hold == nil {
 		return collections.Change(ctx, m, edit, guard)
 	}
-	if current, err := t.publisher.Manifest(ctx, t.bucket); err == nil {
+	if current, err := l.publisher.Manifest(ctx, l.bucket); err == nil {
 		return 0, cmp.Or(edit(new(current.Successor())), hold)
 	}
 	return 0, hold
 }
 
-// ShareManifest is [Publisher.ShareManifest] for a caller that has the turn.
-func (t Turn) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
+// ShareManifest is [Publisher.ShareManifest] for a caller that has the lock.
+func (l CollectionsLock) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
 	choose := func(store.BucketDoc) []string { return nodes }
-	return collections.Settle(ctx, &manifests{Publisher: t.publisher, bucket: bucket, choose: choose, readTimeout: t.publisher.Limit})
+	return collections.Settle(ctx, &manifests{Publisher: l.publisher, bucket: bucket, choose: choose, readTimeout: l.publisher.Limit})
 }
 
 // ShareManifest is [collections.Settle] for some nodes, which need not be servers yet. Clients look
 // up collection IDs on any node, and a node only serves the collections in its manifest, so a new
 // node needs the manifest before its first stream.
 func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
-	turn, err := p.AwaitTurn(ctx, bucket)
+	lock, err := p.LockCollections(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	defer turn.Done()
-	return turn.ShareManifest(ctx, bucket, nodes)
+	defer lock.Unlock()
+	return lock.ShareManifest(ctx, bucket, nodes)
 }
 
-// SettleSoon is [collections.Settle] for a caller that can't wait long. If it doesn't get the turn,
-// another change has, and that settles the bucket too.
+// SettleSoon is [collections.Settle] for a caller that can't wait long. If it doesn't get the lock
+// in time, another change is holding the lock, and that change settles the bucket too.
 func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	p.conflicts.Delete(bucket)
 	waiting, cancel := context.WithTimeout(ctx, clientReadTimeout)
 	defer cancel()
-	turn, err := p.AwaitTurn(waiting, bucket)
+	lock, err := p.LockCollections(waiting, bucket)
 	if err != nil {
 		return err
 	}
-	defer turn.Done()
+	defer lock.Unlock()
 	return collections.Settle(ctx, p.forClient(bucket))
 }
 
@@ -119,7 +120,8 @@ func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []str
 	return r, servers, err
 }
 
-// forClient doesn't wait for nodes that are known to be dead, since that would hold up the queue.
+// forClient doesn't wait for nodes that are known to be dead, since that would delay all who wait
+// for the lock.
 func (p *Publisher) forClient(bucket string) *manifests {
 	servers := func(doc store.BucketDoc) []string { return doc.Servers }
 	return &manifests{Publisher: p, bucket: bucket, choose: servers, readTimeout: min(p.Limit, clientReadTimeout), skipsGone: true}

@@ -68,8 +68,8 @@ type Guard interface {
 type Publisher struct {
 	Options
 	listing listing
-	// turns has the queue of each bucket; see [Turn].
-	turns enginecmd.KeyedLock
+	// collectionsLocks has the [CollectionsLock] of each bucket.
+	collectionsLocks enginecmd.KeyedLock
 	// conflicts has the answers of [Publisher.NewConflict], by bucket.
 	conflicts sync.Map
 }

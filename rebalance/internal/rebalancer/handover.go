@@ -12,9 +12,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The buckets of a handover move in turn, but share one wait for the disks: for the writes from
-// before it began. That wait is long over for a later bucket, and says nothing about a disk that
-// has hung since. So a bucket only relies on it while its targets are seen to persist something.
+// The buckets of a handover move one after the other, but share one wait for the disks: for the
+// writes from before it began. That wait is long over for a later bucket, and says nothing about a
+// disk that has hung since. So a bucket only relies on it while its targets are seen to persist
+// something.
 
 // flushInterval is how recently a disk must have persisted something.
 const flushInterval = time.Second

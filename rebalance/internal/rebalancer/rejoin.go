@@ -19,7 +19,7 @@ func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 // rejoinAll lets returning nodes rejoin this bucket and the buckets in later. It handles them in
 // parallel, so that a small bucket doesn't wait for the warm-up of a large one. It returns the
 // copies that it has discarded in the later buckets. Only this bucket's error is returned, because
-// the other buckets are prepared when their turn comes.
+// the other buckets are prepared when the rebalance reaches them.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {

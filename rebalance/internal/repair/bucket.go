@@ -22,9 +22,9 @@ import (
 type Options struct {
 	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
 	OnlyIfNeeded bool
-	// AwaitTurn, if set, is called before the run takes an epoch. It may block, to stagger the
+	// AwaitStart, if set, is called before the run takes an epoch. It may block, to stagger the
 	// repairs of several buckets.
-	AwaitTurn func()
+	AwaitStart func()
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
 	// That data is saved first.
 	Discard []string
@@ -51,8 +51,8 @@ func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result 
 	if !run.open(ctx) || (o.OnlyIfNeeded && run.needsNoRepair(ctx)) {
 		return run.result
 	}
-	if o.AwaitTurn != nil {
-		o.AwaitTurn()
+	if o.AwaitStart != nil {
+		o.AwaitStart()
 	}
 	if run.check(run.claim(ctx, "janitor")) {
 		run.repair(ctx)

@@ -11,7 +11,7 @@ import (
 )
 
 // A move may be the first to run into a damaged copy. Without a finding, it would keep failing
-// until that vbucket's turn, and nothing would protect the other copies.
+// until the pass reaches that vbucket, and nothing would protect the other copies.
 
 // examineFailedMove reads the copies of a vbucket if the last rebalance couldn't read its active.
 func (p *process) examineFailedMove(ctx context.Context, doc store.BucketDoc) {

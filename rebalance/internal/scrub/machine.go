@@ -20,11 +20,11 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
 	Since time.Time `json:"since"`
-	// Next is the next vbucket of the pass, and Stepped is when the previous one had its turn.
+	// Next is the next vbucket of the pass, and Stepped is when the pass reached the previous one.
 	Next    int       `json:"next"`
 	Stepped time.Time `json:"stepped"`
-	// Urgent are the vbuckets that don't wait for their turn. WasUrgent means that the last
-	// vbucket was one of them.
+	// Urgent are the vbuckets that don't wait for the pass to reach them. WasUrgent means that the
+	// last vbucket was one of them.
 	Urgent    []uint16 `json:"urgent,omitempty"`
 	WasUrgent bool     `json:"was_urgent,omitempty"`
 	// Skipped could not be compared, most recently because of Problem.
@@ -98,7 +98,7 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			// Unreadable copies wait for their turn, or their disks could seem to keep failing.
+			// Unreadable copies wait for the pass, or their disks could seem to keep failing.
 			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
 				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 			}
@@ -116,9 +116,10 @@ func without(vbs []uint16, vb uint16) []uint16 {
 	return slices.DeleteFunc(vbs, func(other uint16) bool { return other == vb })
 }
 
-// take returns the vbucket to compare now, if one is due. gap is the time between two turns.
+// take returns the vbucket to compare now, if one is due. gap is the time between two steps of the
+// pass.
 //
-// With each turn, one skipped vbucket is retried. Turns that are due alternate with urgent
+// With each step, one skipped vbucket is retried. Steps that are due alternate with urgent
 // vbuckets, so that neither can hold up the other.
 func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// bucket has four vbuckets, whose turns are an hour apart.
+// bucket has four vbuckets, which are compared an hour apart.
 type bucket struct {
 	record
 	facts

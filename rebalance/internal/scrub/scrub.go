@@ -1,10 +1,13 @@
 // Package scrub compares the documents of all copies in the background, one vbucket at a time.
 // Copies with equal histories and seqnos can still differ, and nothing else would notice.
 //
-// A pass over a bucket is spread evenly over the configured interval. Vbuckets are compared ahead
-// of their turn after a maximum TTL was raised, or a node has returned with its old copies. The
-// package repairs nothing. What it finds is kept by package findings, and checked again with a
-// growing delay, whoever has found it.
+// A pass over a bucket is spread evenly over the configured interval. Some vbuckets don't wait
+// for the pass, because their copies are in doubt: all vbuckets after a maximum TTL was raised, and
+// the vbuckets of a node that has returned with its old copies.
+//
+// The package repairs nothing. Package findings keeps the differences that it finds. The scrubber
+// compares a vbucket with a finding again and again, with a growing delay, even if the finding came
+// from somewhere else, such as an operator's comparison.
 package scrub
 
 import (

@@ -90,8 +90,8 @@ type Host struct {
 	stops             *handover.Relay
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
-	// serverTurn is a semaphore that is held from the opening of a server until it is closed.
-	serverTurn chan struct{}
+	// serverLock is a semaphore that is held from the opening of a server until it is closed.
+	serverLock chan struct{}
 
 	listener net.Listener
 	http     *http.Server
@@ -113,7 +113,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		users:       &users{apply: o.SetUsers, lock: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
 		stops: handover.NewRelay(o.EngineFolder),
 	}
-	h.serverTurn = make(chan struct{}, 1)
+	h.serverLock = make(chan struct{}, 1)
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 		_, ok := h.nodes.find(node)
@@ -299,7 +299,7 @@ const predecessorTimeout = 30 * time.Second
 func (s *serverProcess) Init(c *actors.Context) error {
 	c.TrapExits() // so that the server is closed before the bucket workers stop
 	select {
-	case s.host.serverTurn <- struct{}{}:
+	case s.host.serverLock <- struct{}{}:
 	case <-c.Ctx().Done():
 		return context.Cause(c.Ctx())
 	case <-time.After(predecessorTimeout):
@@ -369,7 +369,7 @@ func (s *serverProcess) Terminate(*actors.Context, error) { s.close() }
 
 func (s *serverProcess) close() {
 	s.closing.Do(func() {
-		defer func() { <-s.host.serverTurn }()
+		defer func() { <-s.host.serverLock }()
 		s.host.server.Store(nil)
 		if s.server != nil {
 			_ = s.server.Close() // the next server reports what is wrong

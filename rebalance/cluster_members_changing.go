@@ -1,0 +1,24 @@
+package rebalance
+
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+)
+
+// changeRetrying is [Cluster.change] for a call that is refused while the members are changing. It
+// repeats the call until that change has ended: see [orchestrator.RetryWhileMembersChange].
+func (c *Cluster) changeRetrying(ctx context.Context, call func(context.Context) error) error {
+	return c.change(ctx, func(ctx context.Context) error { return orchestrator.RetryWhileMembersChange(ctx, call) })
+}
+
+// askRetrying is [ask] with the same retries as [Cluster.changeRetrying].
+func askRetrying[T any](ctx context.Context, c *Cluster, call func(context.Context) (T, error)) (T, error) {
+	return ask(ctx, c, func(ctx context.Context) (result T, err error) {
+		err = orchestrator.RetryWhileMembersChange(ctx, func(ctx context.Context) (err error) {
+			result, err = call(ctx)
+			return err
+		})
+		return result, err
+	})
+}

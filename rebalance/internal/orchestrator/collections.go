@@ -1,0 +1,65 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+// Every request to change a bucket's scopes or collections passes through this file, whether it
+// comes from the Go API, the control API or the management port. Package collections makes the
+// change. This file takes the bucket's lock first, and adds the checks of maximum TTLs from
+// ttl_edits.go.
+
+// ChangeCollections takes the lock on the bucket's collections, and calls [collections.Change]. If
+// the argument checksTTLs is set, it refuses a change that breaks the rules for maximum TTLs.
+func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTTLs bool, edit collections.Edit) (uid uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
+	defer cancel()
+	lock, err := c.Publisher.LockCollections(ctx, bucket)
+	if err != nil {
+		return 0, err
+	}
+	defer lock.Unlock()
+	if !checksTTLs {
+		return lock.Change(ctx, edit, collections.Unguarded)
+	}
+	return lock.Change(ctx, edit, func(next collections.Manifest, commit func() error) error {
+		return c.editTTLsLocked(ctx, lock, bucket, func(e ttlEdit) error { return e.guardManifest(ctx, next, commit) })
+	})
+}
+
+// guardManifest calls commit if the maximum TTLs in the manifest m may replace the stored ones now.
+// Before the commit it stores the history of the changed limits, and afterwards it records a raise.
+func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, commit func() error) error {
+	next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), m.Text())
+	if err != nil {
+		return err
+	}
+	if err := e.check(ctx, next); errors.Is(err, cluster.ErrInvalidSetting) {
+		return &collections.RefusedError{Reason: err.Error(), Cause: err}
+	} else if err != nil {
+		return &collections.RefusedError{Kind: collections.Temporary, Reason: err.Error()}
+	}
+	if len(e.limits.Modified(next)) > 0 {
+		if err := e.saveHistory(ctx, e.history.After(e.limits, next, e.branches(ctx))); err != nil {
+			return err
+		}
+		defer e.orchestrator().Send(ttlsModified{})
+	} else if e.history == nil { // this is the first manifest, so no modification is unknown
+		if err := e.saveHistory(ctx, maxttl.History{}); err != nil {
+			return err
+		}
+	}
+	err = commit()
+	if (err == nil || errors.Is(err, collections.ErrIncomplete)) && next.Exceed(e.limits) {
+		if _, err := e.recordRaise(ctx, e.stored.TTLRaising); err != nil {
+			return err
+		}
+	}
+	return err
+}
