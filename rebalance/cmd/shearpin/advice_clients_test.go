@@ -1,16 +1,20 @@
 package main
 
 import (
+	"crypto/tls"
 	"net"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -41,6 +45,27 @@ func TestTheStatusSaysWhyNewClientsCannotWork(t *testing.T) {
 		c.start()
 		c.reads(c.awaitProblem("n1: new clients can't connect"), advice.NoClientConnections([]string{"n1"}))
 		closing.Remove()
+		c.healthy()
+	})
+	t.Run("an expired certificate", func(t *testing.T) { // test/hosts follows the advice for the machines of init
+		t.Parallel()
+		c := &faultyCluster{t: t, dir: shortDir(t), faults: fault.NewScript(1)}
+		c.rest = quiet + "tls: {ca: ca.pem}\nbuckets: [{name: orders, vbuckets: 8}]\n"
+		const issue = "shearpin certificates . --engine all=127.0.0.1"
+		c.require(issue)
+		c.tls = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+			pair, err := tls.LoadX509KeyPair(filepath.Join(c.dir, "engine-all.pem"), filepath.Join(c.dir, "engine-all.key"))
+			return &pair, err
+		}}
+		c.nodes = []*kvnode.Node{c.startNode(0, ""), c.startNode(1, "")}
+		c.configure(2)
+		c.start()
+		c.healthy()
+		expired := transport.Pairs{Servers: map[string][]string{"engine-all": {"127.0.0.1"}}, Valid: -time.Minute, Renew: true}
+		_, err := transport.Issue(c.dir, expired)
+		require.NoError(t, err)
+		c.reads(c.awaitProblem("new clients can't connect"), advice.BadCertificates())
+		c.require(issue + " --renew")
 		c.healthy()
 	})
 	t.Run("no management port", func(t *testing.T) {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -36,6 +37,8 @@ type faultyCluster struct {
 	// rest is the configuration without the nodes.
 	rest    string
 	manager *serve.Manager
+	// tls makes the nodes that are started from now on use TLS.
+	tls *tls.Config
 
 	documents documents
 }
@@ -84,7 +87,7 @@ func (c *faultyCluster) startNode(i int, addr string) *kvnode.Node {
 	var err error
 	require.Eventually(c.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
 		node, err = kvnode.Start(kvnode.Options{
-			Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults,
+			Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults, TLS: c.tls,
 		})
 		return !errors.Is(err, syscall.EADDRINUSE)
 	}, within, slow, "%s stays in use", addr)
