@@ -56,13 +56,13 @@ func (c *client) close() {
 }
 
 func (w *world) chainOf(at vbucket) vbmap.Chain {
-	doc, err := w.maps.Get(context.Background(), at.bucket)
+	doc, err := w.published.Load().Get(context.Background(), at.bucket)
 	assert.NoError(w.t, err)
 	return doc.Map[at.vb]
 }
 
 func (w *world) serversOf(bucket string) []string {
-	doc, err := w.maps.Get(context.Background(), bucket)
+	doc, err := w.published.Load().Get(context.Background(), bucket)
 	assert.NoError(w.t, err)
 	return doc.Servers
 }

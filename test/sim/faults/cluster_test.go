@@ -72,8 +72,15 @@ type world struct {
 	machines map[string]*machine
 	names    []string
 	buckets  []bucket
-	store    store.Store
-	maps     *store.Buckets
+	// store is the last of stores. The others are lost.
+	store  store.Store
+	stores []store.Store
+	maps   *store.Buckets
+	// published has the maps that clients follow. It only differs from maps while an older store
+	// has yet to catch up with the nodes.
+	published atomic.Pointer[store.Buckets]
+	// savedStore is nil until the story has saved the store.
+	savedStore *savedStore
 	// manager is nil while none runs. endLease takes its store away.
 	manager  *rebalance.Cluster
 	endLease func()
@@ -159,7 +166,7 @@ func (m *machine) agentAddr() string { return m.name + ":11299" }
 func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w := &world{
 		shape: s, t: t, rng: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, usualLatency), machines: map[string]*machine{},
-		store: store.NewMemory(), wiring: newWiring(), around: newSurroundings(), ledger: newLedger(), counts: counts,
+		wiring: newWiring(), around: newSurroundings(), ledger: newLedger(), counts: counts,
 		archives: map[string]*archive{},
 	}
 	var log bytes.Buffer
@@ -171,9 +178,8 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 			t.Logf("the log:\n%s", &log)
 		}
 	})
-	var err error
-	w.maps, err = store.NewBuckets(t.Context(), w.store)
-	require.NoError(t, err)
+	w.useStore(store.NewMemory())
+	w.published.Store(w.maps)
 	w.declareBuckets()
 	for i := range s.nodes {
 		m := &machine{name: fmt.Sprint("n", i), dir: filepath.Join(dir, fmt.Sprint(i)), faults: fault.NewScript(seed)}
@@ -196,8 +202,19 @@ func (w *world) close() {
 			assert.NoError(w.t, m.engine.Close())
 		}
 	}
-	assert.NoError(w.t, w.store.Close())
+	for _, s := range w.stores {
+		assert.NoError(w.t, s.Close())
+	}
 	elapse(5 * time.Second) // connections may wait for a last answer
+}
+
+// useStore gives s to the managers that start from now on.
+func (w *world) useStore(s store.Store) {
+	var err error
+	w.stores = append(w.stores, s)
+	w.store = s
+	w.maps, err = store.NewBuckets(w.t.Context(), s)
+	require.NoError(w.t, err)
 }
 
 func (w *world) startEngine(m *machine) {
@@ -370,15 +387,20 @@ func (w *world) node(name string) rebalance.Node {
 }
 
 func (w *world) startManager() {
-	if w.manager != nil {
-		return
+	if w.manager == nil {
+		w.openManager(false)
+		w.startReconciling()
 	}
+}
+
+// openManager opens a manager. supersede is as in [rebalance.Config].
+func (w *world) openManager(supersede bool) {
 	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{}), &w.voterIsDown}
 	config := rebalance.Config{
 		Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1,
 		Management: rebalance.Management{Listener: w.net.Listen(managementAddr)},
 	}
-	config.KeepRemoved = true
+	config.KeepRemoved, config.Supersede = true, supersede
 	if w.verifies {
 		config.VerifyInterval = verifyInterval
 	}
@@ -393,12 +415,12 @@ func (w *world) startManager() {
 	manager, err := rebalance.Open(w.t.Context(), config)
 	require.NoError(w.t, err)
 	w.manager, w.endLease = manager, func() { close(lease.lost) }
+	manager.Events().Hear(w.followMaps(w.maps))
 	manager.Events().Hear(w.auditor())
 	manager.Events().Hear(w.handleStepEvent)
 	if w.onEvent != nil {
 		manager.Events().Hear(w.onEvent)
 	}
-	w.startReconciling()
 }
 
 // haltManager takes the store and the network away from the manager, without waiting for it.

@@ -40,10 +40,11 @@ func isDamagedChange(f mcbp.Frame) bool {
 }
 
 // damageCopy carries out the step "damage KIND SLOT NODE". It damages the copy in a slot of the
-// first chain that NODE is the active of. KIND is "lost" or "unreadable".
+// first chain that NODE is the active of, or of the very first if NODE is "any". KIND is "lost" or
+// "unreadable".
 func (w *world) damageCopy(kind, slot, active string) {
 	all := w.allVBuckets()
-	at := all[slices.IndexFunc(all, func(at vbucket) bool { return w.activeOf(at) == active })]
+	at := all[slices.IndexFunc(all, func(at vbucket) bool { return active == "any" || w.activeOf(at) == active })]
 	position, err := strconv.Atoi(slot)
 	require.NoError(w.t, err)
 	m := w.machines[w.chainOf(at)[position]]
@@ -76,7 +77,14 @@ func (w *world) damageCopy(kind, slot, active string) {
 	} else if kind == "unreadable" {
 		clustertest.MakeUnreadable(w.t, m.faults, m.name, damagedKey, false)
 	}
-	w.await("the finding", time.Second, func() bool { _, isFound := w.finding(statusOf(w.status(), at.bucket)); return isFound })
+	w.awaitFinding()
+}
+
+func (w *world) awaitFinding() {
+	w.await("the finding", time.Second, func() bool {
+		_, isFound := w.finding(statusOf(w.status(), w.damaged.at.bucket))
+		return isFound
+	})
 }
 
 // flipBit damages a value in a real engine's file. The restart takes the value out of memory.
@@ -125,6 +133,9 @@ func (w *world) checkDamage(b rebalance.BucketStatus) {
 	case w.damaged == nil:
 	case w.damaged.isForced && isFound:
 		w.ledger.recordWarningForAll(b.Name, w.damaged.at.vb)
+	case len(w.stores) > 1:
+		// An older store can't prove that later stops were clean, and may have a finding that was
+		// dealt with since. So it may warn without cause, and only the ledger can tell.
 	case !w.damaged.isForced && (choice.AllowLoss || len(b.Losses) > 0):
 		w.accusef("voluntary steps have given up the right copy: %+v, %v", *b.Comparison, b.Losses)
 	}
@@ -148,7 +159,7 @@ func (w *world) keepCopy() bool {
 		}
 	}
 	choice.Node = cmp.Or(choice.Node, w.activeOf(at))
-	if choice.AllowLoss { // the operator agrees that the document is deleted if it is unreadable
+	if choice.AllowLoss && !w.ledger.isLossless { // the operator agrees that the document is deleted if it is unreadable
 		deleted := version{document: document{presence: tombstone}, sent: time.Now(), ack: write{at: time.Now()}, ambiguous: true}
 		w.ledger.recordVersion(at, documentID{key: damagedKey}, deleted)
 	}
@@ -176,6 +187,9 @@ func (w *world) giveUpCopies() (found bool) {
 
 func (w *world) choose(bucket string, choice rebalance.CopyChoice) {
 	w.intervened = true
+	if choice.AllowLoss { // the status then reports the loss that the operator has accepted
+		w.cleanSince = time.Time{}
+	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
 	defer cancel()
 	run, err := w.manager.KeepCopy(ctx, bucket, choice)

@@ -15,7 +15,9 @@
 //
 // At the end of a story, every copy in the map must have the ledger's documents, with their values,
 // flags, attributes, expiries and deletions. The exceptions are those losses, ambiguous writes,
-// evictions, purged tombstones, and expiries from a maximum TTL that was in force at the time.
+// evictions, purged tombstones, and expiries from a maximum TTL that was in force at the time. The
+// store and every server must have each collection whose creation was acknowledged. A collection
+// whose drop was acknowledged must never come back.
 //
 // What the manager says is checked too:
 //
@@ -51,6 +53,9 @@
 // Some of its calls ask for permission.
 // TestRandomPairs requires that such a story ends no worse than it would without handovers.
 // TestRandomDamage gives one copy a lost change or an unreadable value before its other steps.
+// TestRandomOlderStores replaces the manager's store with an earlier backup or a plain copy, amid
+// changes of collections, findings and clean stops. Unless such a story kills an engine, no warning
+// excuses a lost write.
 //
 // "-args -h" explains these flags. With -lulls, clients pause half of the time, so that buckets
 // become idle. A failure prints its steps, which can be pasted into testdata.

@@ -1,13 +1,11 @@
 package faults
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -97,15 +95,6 @@ func (w *world) editCollection(bucket, name, value string) error {
 	return err
 }
 
-func (w *world) dropCollection(bucket, name string) error {
-	before := w.storedCollection(bucket, name)
-	err := w.askManagement(http.MethodDelete, bucket, "/"+name, nil)
-	if before != nil && w.storedCollection(bucket, name) == nil {
-		delete(w.ledger.rules[bucket].collections, before.id)
-	}
-	return err
-}
-
 // askManagement changes the collections of the default scope, as an SDK does.
 func (w *world) askManagement(method, bucket, path string, form url.Values) error {
 	target := "http://" + managementAddr + "/pools/default/buckets/" + bucket + "/scopes/_default/collections" + path
@@ -122,44 +111,6 @@ func (w *world) askManagement(method, bucket, path string, form url.Values) erro
 	require.NoError(w.t, err)
 	if response.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s: %s", response.Status, strings.TrimSpace(strings.ReplaceAll(string(body), `"`, "")))
-	}
-	return nil
-}
-
-// manifestEntry is a collection as the manager has stored it.
-type manifestEntry struct {
-	id  uint32
-	ttl time.Duration
-}
-
-// storedCollection returns nil if there is no such collection.
-func (w *world) storedCollection(bucket, name string) *manifestEntry {
-	doc, err := w.maps.Get(w.t.Context(), bucket)
-	require.NoError(w.t, err)
-	var manifest struct {
-		Scopes []struct {
-			Collections []struct {
-				Name, UID string
-				MaxTTL    *int
-			}
-		}
-	}
-	if len(doc.Collections) == 0 {
-		doc.Collections = []byte(`{"scopes": [{"collections": [{"name": "_default", "uid": "0"}]}]}`)
-	}
-	require.NoError(w.t, json.Unmarshal(doc.Collections, &manifest))
-	for _, c := range manifest.Scopes[0].Collections {
-		id, err := strconv.ParseUint(c.UID, 16, 32)
-		require.NoError(w.t, err)
-		switch {
-		case c.Name != name:
-		case c.MaxTTL == nil:
-			return &manifestEntry{uint32(id), inherited}
-		case *c.MaxTTL == 0:
-			return &manifestEntry{uint32(id), unlimited}
-		default:
-			return &manifestEntry{uint32(id), time.Duration(*c.MaxTTL) * time.Second}
-		}
 	}
 	return nil
 }

@@ -55,6 +55,7 @@ func (c *counts) String() string {
 // "without-actives".
 //
 //	stop, kill, start, freeze, thaw NODE    its engine
+//	crash NODE                              kill its engine at once, rather than at the worst moment
 //	save, restore, wipe NODE                its files; the last two only while the engine is down
 //	kill-agent, start-agent NODE
 //	hang, unhang NODE                       the replications into it
@@ -111,6 +112,8 @@ func (w *world) step(line string) (outcome string) {
 		w.stopEngine(m)
 	case "kill":
 		w.killEngine(m)
+	case "crash":
+		w.crashEngine(m)
 	case "start":
 		w.startEngine(m)
 	case "freeze", "thaw":
@@ -254,6 +257,7 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 		}
 		w.recover()
 		stopWriters()
+		w.checkCollections()
 		w.checkCopies()
 		if s.verifies {
 			w.checkComparison()

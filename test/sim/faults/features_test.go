@@ -23,7 +23,7 @@ import (
 //	purge BUCKET                     its tombstones, if they last a minute at most
 //	edit BUCKET SETTING=VALUE
 //	collection BUCKET NAME LIMIT     create it, or change its maximum TTL: a duration, "none" or "bucket"
-//	drop-collection BUCKET NAME
+//	create-collection, drop-collection BUCKET NAME
 //	backup, restore-backup BUCKET
 //	empty NODE                       rebalance onto the other active nodes
 //	graceful NODE                    fail it over gracefully
@@ -57,6 +57,8 @@ func (w *world) use(words []string) (outcome string) {
 		err = w.editBucket(w.bucket(words[1]), words[2])
 	case "collection":
 		err = w.editCollection(words[1], words[2], words[3])
+	case "create-collection":
+		err = w.createCollection(words[1], words[2])
 	case "drop-collection":
 		err = w.dropCollection(words[1], words[2])
 	case "backup":

@@ -46,6 +46,9 @@ type ledger struct {
 	warnings map[vbucket][]time.Time
 	// skew is how much too late those times may be, because of wrong clocks.
 	skew time.Duration
+	// isLossless means that the story has no fault that can lose a write, so no warning excuses
+	// one.
+	isLossless bool
 }
 
 func newLedger() *ledger {
@@ -128,6 +131,9 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 
 // isNamed reports whether a warning has said that a write may be lost.
 func (l *ledger) isNamed(in vbucket, w write) bool {
+	if l.isLossless {
+		return false
+	}
 	return slices.ContainsFunc(l.warnings[in], func(since time.Time) bool { return !since.IsZero() && !since.After(w.at.Add(l.skew)) })
 }
 

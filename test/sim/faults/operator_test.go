@@ -58,6 +58,7 @@ func (w *world) check() (unread []vbucket) {
 		w.status()
 	}
 	w.judge(missing)
+	w.checkDropped()
 	return unread
 }
 
@@ -189,6 +190,7 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 		}
 	}
 	w.counts.failovers.Add(1)
+	w.hasFailedOver = w.hasFailedOver || len(w.stores) == 1
 	if !request.AllowUnsafe {
 		w.checkOneActive(actives)
 	}

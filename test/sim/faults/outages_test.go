@@ -62,6 +62,8 @@ type history struct {
 	managerStarted time.Time
 	// intervened means that an operator has given a command, which may cancel rebuilds and returns.
 	intervened bool
+	// hasFailedOver means that an operator has failed a node over, before any older store returned.
+	hasFailedOver bool
 	// filesReplaced means that an engine was given older files or none, so that copies may
 	// conflict.
 	filesReplaced bool
@@ -172,6 +174,8 @@ func (w *world) causeOf(o outage, status rebalance.Status) string {
 		return "an operator has given up the last copy"
 	case (w.unsafe.Load() || w.filesReplaced) && needsDecision(status, o.vbucket):
 		return "the copies conflict"
+	case len(w.stores) > 1 && w.hasFailedOver && needsDecision(status, o.vbucket):
+		return "the copies conflict, and an older store doesn't know which of them was failed over"
 	case w.isUndisturbed(chain) && !w.intervened && (!o.readable || isMajority(up, chain)):
 		return ""
 	case status.Maintenance != nil, status.State == rebalance.Paused, w.around.readOnly.Load():

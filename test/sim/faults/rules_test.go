@@ -29,6 +29,8 @@ var endOfTime = time.Unix(math.MaxUint32, 0)
 type rules struct {
 	limits      limits
 	collections map[uint32]*collection
+	// dropped has the collections whose drops were acknowledged, by ID.
+	dropped map[uint32]drop
 	// tombstoneAge is today's. purges means that it has been short at some time.
 	tombstoneAge time.Duration
 	purges       bool
@@ -65,7 +67,7 @@ type collection struct {
 }
 
 func newRules(b rebalance.BucketConfig) *rules {
-	r := &rules{collections: map[uint32]*collection{0: {name: "_default"}}}
+	r := &rules{collections: map[uint32]*collection{0: {name: "_default"}}, dropped: map[uint32]drop{}}
 	r.limits.begin(limitOf(b.BucketSettings), time.Time{})
 	r.collections[0].limits.begin(inherited, time.Time{})
 	r.purgesDurable = *program != "" && b.Kind == rebalance.Ephemeral

@@ -23,7 +23,7 @@ import (
 //	shut-down NODE...         announce the stops if necessary, and stop each machine when it is released, unless permission is refused
 //	boot NODE...
 //
-// [world.surround] has further steps.
+// [world.replaceStore] has further steps.
 func (w *world) stopCleanly(words []string) (outcome string) {
 	switch words[0] {
 	case "announce", "ask":
@@ -38,7 +38,7 @@ func (w *world) stopCleanly(words []string) (outcome string) {
 			w.startEngine(w.machines[name])
 		}
 	default:
-		return w.surround(words)
+		return w.replaceStore(words)
 	}
 	return ""
 }
