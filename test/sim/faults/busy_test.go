@@ -112,7 +112,11 @@ func TestHandoverIsRefusedIfAnActiveCannotPersistItsDurableWrites(t *testing.T) 
 		t.Run(name, func(t *testing.T) {
 			withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 				w.stallWithDurableWrite("n2")
-				assert.Contains(t, leave(w), "writes have not reached the disk of n2")
+				why := "writes have not reached the disk of n2"
+				if name == "without progress" { // by then the health check has noticed the disk too
+					why = "n2: it has written none of its latest changes to disk"
+				}
+				assert.Contains(t, leave(w), why)
 				assert.Empty(t, w.failedOverNodes())
 				w.steps("disk-rate 0 n2, boot n1, wait 15s, shearpin rebalance")
 			})
