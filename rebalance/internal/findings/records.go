@@ -85,7 +85,12 @@ func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
 	if r == nil {
 		return nil, nil
 	}
-	e := r.entry(doc.Name)
+	return r.findingsIn(ctx, doc, r.entry(doc.Name))
+}
+
+// findingsIn is [Records.Of] for an entry that the caller has looked up. A second lookup could
+// return another entry, if the bucket is deleted in between.
+func (r *Records) findingsIn(ctx context.Context, doc store.BucketDoc, e *entry) (Bucket, error) {
 	if e.latest.Load() == nil {
 		stored, err := r.load(ctx, doc)
 		if err != nil {
@@ -184,7 +189,7 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	e := r.entry(doc.Name)
 	e.writing.Lock()
 	defer e.writing.Unlock()
-	b, err := r.Of(ctx, doc)
+	b, err := r.findingsIn(ctx, doc, e)
 	if err != nil {
 		return err
 	}
