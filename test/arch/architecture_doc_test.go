@@ -4,6 +4,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -11,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The table in docs/architecture.md has each package of rebalance/internal once, and one row for
-// each layer, from the top down.
+// The table in docs/architecture.md has each package of rebalance/internal once, with the number of
+// its layer. The layers are numbered from the top down.
 func TestArchitectureListsTheManagersPartsByLayer(t *testing.T) {
 	const internal = "rebalance/internal/"
 	packages := map[string]bool{}
@@ -29,22 +30,19 @@ func TestArchitectureListsTheManagersPartsByLayer(t *testing.T) {
 	require.True(t, found, "the section is missing")
 	section, _, _ = strings.Cut(section, "\n#")
 
-	quoted := regexp.MustCompile("`([^`]+)`")
+	rows := regexp.MustCompile("(?m)^\\| (\\d+) \\| `([^`]+)` \\|")
 	var listed []string
-	above := len(layers)
-	for row := range strings.Lines(section) {
-		names := quoted.FindAllStringSubmatch(row, -1)
-		if !strings.HasPrefix(row, "|") || names == nil {
-			continue
+	above, number := len(layers), 0
+	for _, row := range rows.FindAllStringSubmatch(section, -1) {
+		name := row[2]
+		rowLayer := layer(internal + name)
+		assert.LessOrEqualf(t, rowLayer, above, "%s is in a higher layer than the row above it", name)
+		if rowLayer != above {
+			number++
 		}
-		first := names[0][1]
-		rowLayer := layer(internal + first)
-		assert.Lessf(t, rowLayer, above, "%s is not in a lower layer than the row above it", first)
 		above = rowLayer
-		for _, m := range names {
-			assert.Equalf(t, rowLayer, layer(internal+m[1]), "%s is not in the layer of %s", m[1], first)
-			listed = append(listed, m[1])
-		}
+		assert.Equalf(t, strconv.Itoa(number), row[1], "the number of the layer of %s", name)
+		listed = append(listed, name)
 	}
 	assert.ElementsMatch(t, slices.Collect(maps.Keys(packages)), listed, "A has the packages that exist, and B those in the table")
 }
