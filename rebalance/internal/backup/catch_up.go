@@ -18,12 +18,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// A catch-up brings a bucket, the target, from one backup to a later one. Before and after it
-// writes, it reads the target's changes since the last check over DCP. Each must be an expiration
-// or a catch-up's own write: seqnos alone couldn't tell those from a client's write.
+// A catch-up is for a bucket, the target, into which a backup of another bucket has been restored.
+// It applies the changes from that backup to a later one. That is only correct if no client has
+// written to the target meanwhile. So before and after it writes, the catch-up reads the target's
+// changes since the last check over DCP. Each change must be an expiration, or a write of a
+// catch-up. The target's seqnos alone couldn't tell those from a client's write.
 //
-// The folder's checkpoint says where the last check ended. It only saves time: without a usable
-// one, the whole target is compared with the backups, and must equal one of them.
+// A checkpoint in the backup folder says where the last check ended. It only saves time. If there
+// is no usable checkpoint, the whole target is compared with the backups, and must equal one of
+// them.
 
 // catchUp is a catch-up in progress.
 type catchUp struct {
@@ -31,7 +34,8 @@ type catchUp struct {
 	checkpoint
 
 	progress Progress
-	// backups are those of the source bucket up to the chosen one, and history has their layouts.
+	// backups lists the backups of the source bucket, up to the chosen one. history has the layout
+	// of each of them.
 	backups []entry
 	history []layout
 	// target is the last reading of the target.
@@ -263,8 +267,8 @@ func (c *catchUp) finish(ctx context.Context) error {
 	return c.save()
 }
 
-// readTarget reads the target's changes since the checkpoint. If the process is killed, the next
-// one that locks the folder deletes the files.
+// readTarget reads the target's changes since the checkpoint into temporary files. If the process
+// is killed, the next process that locks the folder deletes those files.
 func (c *catchUp) readTarget(ctx context.Context) (err error) {
 	x := &index{Started: time.Now().UTC()}
 	for _, p := range c.Positions {

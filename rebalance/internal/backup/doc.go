@@ -20,23 +20,36 @@
 //
 // # When an increment isn't enough
 //
-// A backup is full if an earlier file is damaged, the bucket is a cache or was created anew, or the
-// previous backup is older than the tombstone age or its last edit. With a maximum age for full
-// backups, it is also full if the last full one is dated in the future.
+// A backup is normally incremental, but it is made full in these cases:
 //
-// An increment reads a vbucket from seqno 0 if a failover has lost writes, the bucket was flushed,
-// or tombstones were purged. After any change to the map of an ephemeral bucket it does so for all
-// vbuckets, because engines may purge durable deletes at once. It still counts as an increment when
-// old backups are deleted.
+//   - The caller asks for a full backup, or there is no earlier backup.
+//   - A file of an earlier backup is damaged.
+//   - The bucket is a cache, or was created anew.
+//   - The engines may have purged tombstones since the previous backup. That is so if the previous
+//     backup is older than the bucket's tombstone age, or if that age was edited since.
+//   - There is a maximum age for full backups, and the last full backup is that old, or is dated in
+//     the future, so that its age is unknown.
+//
+// Even an incremental backup reads a vbucket from seqno 0 if a failover has lost writes in it, if
+// the bucket was flushed, or if tombstones were purged. After any change to the map of an ephemeral
+// bucket, it reads all vbuckets from seqno 0, because engines may purge the tombstones of durable
+// deletes at once. Such a backup still counts as incremental when old backups are chosen for
+// deletion.
 //
 // # Restores
 //
-// If documents would outlive a new collection's maximum TTL, and the bucket has none, the
-// collection only gets its limit after they are written. Engine 7.2 can't do that, and leaves it
-// unlimited. The default collection gets its limit if it is restored into another bucket that is
-// empty. Other existing collections keep theirs, with a warning.
+// A restore creates the collections that the bucket lacks. A collection's maximum TTL would shorten
+// the expiries of restored documents that outlive it. So if there are such documents, and the
+// bucket itself has no maximum TTL, the collection only gets its maximum TTL after they are
+// written. Engine 7.2 can't change the maximum TTL of a collection, so there the collection stays
+// unlimited.
 //
-// A collection that can't be created is left out, which is an error unless it is empty. Tombstones
-// with extended attributes are restored, because SDKs need them to finish transactions. For single
-// keys, only their vbuckets are read and checked, unless a key is missing there.
+// A collection that already exists keeps its maximum TTL, with a warning. The exception is the
+// default collection, which gets the maximum TTL from the backup if it is restored into another
+// bucket that is empty.
+//
+// A collection that can't be created is left out. That is an error, unless the collection is empty.
+// Tombstones with extended attributes are restored, because SDKs need them to finish transactions.
+// A restore of single keys only reads and checks the vbuckets of those keys, unless one of the keys
+// isn't found there.
 package backup

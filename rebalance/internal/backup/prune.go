@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// This file deletes the unreadable documents of an active that an operator has chosen to keep. No
-// replica can be built from a copy that has any.
+// This file deletes the unreadable documents of an active that an operator has chosen to keep. That
+// is called pruning. It is necessary because no replica can be built from a copy that has
+// unreadable documents.
 
 var (
 	errNoDocument = errors.New("there is no document")
@@ -25,7 +26,8 @@ var (
 // pruner works on the copies of one bucket on one node.
 type pruner struct {
 	client *kv.Client
-	// The streams of values make the engine read each value, and those of keys don't.
+	// A stream from the reader values makes the engine read each value from disk, so it runs into
+	// the damage. A stream from the reader keys doesn't.
 	values, keys tailReader
 	saved        prunedKeys
 	deleted      int
@@ -58,7 +60,7 @@ func prune(ctx context.Context, node kv.Endpoint, what workercmd.Save, saved pru
 	return p.deleted, nil
 }
 
-// deleteFailing removes whatever makes a copy's streams fail.
+// deleteFailing deletes the documents at which a copy's streams fail, from the last to the first.
 func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 	hasCompacted := false
 	for seqno := t.To; ; seqno-- {
@@ -74,8 +76,9 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 		}
 		err = p.deleteAt(ctx, t, seqno)
 		if errors.Is(err, errNoDocument) {
-			// A durable write leaves its prepare in the file, with a second copy of the value. A
-			// compaction drops that without reading it, but fails at any other damage.
+			// The unreadable item is no document, so it may be the prepare of a durable write,
+			// which stays in the file with a second copy of the value. A compaction drops a prepare
+			// without reading it. It fails if there is any other damage.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
 			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
@@ -105,7 +108,7 @@ func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 	return nil
 }
 
-// skipped returns the seqnos that only a stream of keys has.
+// skipped returns the seqnos that a stream of keys has, but a stream of values leaves out.
 func (p *pruner) skipped(ctx context.Context, t workercmd.Tail) (seqnos []uint64, err error) {
 	defer p.keys.close()
 	defer p.values.close()
@@ -161,7 +164,8 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	if err != nil {
 		return err
 	}
-	// A stream of keys has no CAS. Fetch it before the read, so that a later write is safe.
+	// A stream of keys has no CAS, so fetch it separately. Do so before the read: the deletion then
+	// fails if a client has written the document since.
 	cas, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: t.VB, Key: key})
 	if err != nil {
 		return fmt.Errorf("reading the document's metadata: %w", err)
@@ -180,9 +184,10 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	}
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
 	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
-		// A deletion reads a value that has extended attributes, to keep those of the system, and
-		// needs a majority if the bucket has a minimum durability. This write does neither, and
-		// leaves an empty version that has already expired.
+		// A deletion can fail for two reasons. If the document has extended attributes, the engine
+		// reads the value, in order to keep the system's attributes. And if the bucket has a
+		// minimum durability, the deletion needs a majority. A SET_WITH_META has neither problem,
+		// so use it to write an empty version that has already expired.
 		expired := write{change: change{key: key, expiry: 1}, vb: t.VB, step: opSetWithMeta, replaces: cas}
 		expired.rev = 2 // a rollback would take revision 1 for the key's first version
 		_, err = p.do(ctx, expired.request())

@@ -15,10 +15,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Restoring a whole saved copy would also bring back what clients have deleted since. So the keys
-// of pruned documents are saved, in a file for each collection.
+// This file saves the keys of the unreadable documents that prune.go deletes, in one file for each
+// collection. An operator can then restore just those documents, from a backup or a saved copy.
+// Restoring all of a saved copy would also bring back the documents that clients have deleted
+// since.
 
-// pruneAndSave is [SaveDiverged] for what.Prune. Without parent, it saves no keys.
+// pruneAndSave is [SaveDiverged] for the copies in what.Prune. It saves the keys in a new folder
+// under the folder parent. If parent is empty, it saves no keys.
 func pruneAndSave(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	manifest, err := manifestOfTails(ctx, node, workercmd.Save{Bucket: what.Bucket, Tails: what.Prune})
 	if err != nil {
@@ -51,18 +54,20 @@ func pruneAndSave(ctx context.Context, node kv.Endpoint, parent string, what wor
 	return saved, nil
 }
 
-// prunedKeys keeps keys in a folder. It does nothing if that is empty.
+// prunedKeys writes keys to files in a folder. It does nothing if the field folder is empty.
 type prunedKeys struct {
 	folder       string
 	byCollection map[uint32][]string
 }
 
-// path uses the collection's number, because its name may be too long for a file.
+// path returns the file for a collection's keys. The file is named after the collection's ID,
+// because the collection's name may be too long for a file name.
 func (k prunedKeys) path(collection uint32) string {
 	return filepath.Join(k.folder, fmt.Sprintf("keys-%x.txt", collection))
 }
 
-// add returns once a key, which begins with its collection, is on disk. undo removes it again.
+// add saves a key, which begins with the ID of its collection, and returns once the key is on disk.
+// The function undo removes the key again.
 func (k prunedKeys) add(key []byte) (undo func() error, err error) {
 	collection, rest, err := mcbp.SplitCollection(key)
 	if err != nil {

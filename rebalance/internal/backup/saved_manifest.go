@@ -17,14 +17,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
-// This file chooses a backup's manifest. The documents of a collection that it lacks count as
-// dropped.
+// This file chooses the collections manifest that is saved with a backup. The choice matters,
+// because a collection that the manifest lacks counts as dropped, and so do its documents.
 
 // untilDropped is how long a drop may take to reach all nodes before a backup warns about it.
 const untilDropped = 5 * time.Second
 
-// manifestOfNodes returns the newest of the nodes' manifests. It must include every collection that
-// a stream has mentioned; an engine that has just been restarted has an empty one.
+// manifestOfNodes returns the newest of the nodes' manifests. It retries until that manifest is at
+// least as new as any that the backup's streams have mentioned, because an engine that has just
+// been restarted has an empty manifest.
 func (c *creation) manifestOfNodes(ctx context.Context) (newest collections.Manifest, warnings []string, err error) {
 	var needed uint64
 	for _, v := range c.index.VBuckets {
@@ -50,7 +51,8 @@ func (c *creation) manifestOfNodes(ctx context.Context) (newest collections.Mani
 	return newest, warnings, err
 }
 
-// omittedBy returns the collections that a node has, but newest doesn't.
+// omittedBy returns the collections that some node has, but that are missing from the manifest in
+// the argument newest.
 func omittedBy(newest collections.Manifest, all []nodeManifest) (omitted []string) {
 	for _, its := range all {
 		for k := range its.Entries {
@@ -63,8 +65,8 @@ func omittedBy(newest collections.Manifest, all []nodeManifest) (omitted []strin
 	return slices.Compact(omitted)
 }
 
-// manifestOfCopies returns a manifest with the collections of all active copies. In a conflict,
-// some of those may be in no node's manifest.
+// manifestOfCopies returns a manifest with the collections of all active copies. While the bucket
+// has a conflict of collections, some of those collections may be in no node's manifest.
 func (c *creation) manifestOfCopies(ctx context.Context) (collections.Manifest, []string, error) {
 	var mu sync.Mutex
 	all := collections.Manifest{Entries: map[collections.Key]collections.Settings{}}

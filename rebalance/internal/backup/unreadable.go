@@ -11,11 +11,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// An engine ends a stream at the first document that it can't read, without naming it, and drops
-// what it had read but not sent yet. So a stream fails if and only if it starts before the last
-// such document, which a binary search finds.
+// This file finds the unreadable documents in a copy. An engine ends a stream at the first document
+// that it can't read, but doesn't say which one that is. The last change that arrived doesn't show
+// it either, because the engine drops the changes that it had read but not sent yet. What is
+// certain is that a stream fails if and only if it starts before the last unreadable document. So a
+// binary search over the stream's start finds that document.
 
-// fails reports whether the rest of a tail after a seqno is unreadable.
+// fails reports whether a stream of the tail t fails because of an unreadable document, if it
+// starts after the given seqno.
 func (r *tailReader) fails(ctx context.Context, t workercmd.Tail, after uint64) (bool, error) {
 	t.From = after
 	for _, err := range r.read(ctx, t) {
@@ -28,8 +31,8 @@ func (r *tailReader) fails(ctx context.Context, t workercmd.Tail, after uint64) 
 	return false, nil
 }
 
-// lastUnreadable returns the seqno of the last unreadable document of a tail that has one. It is
-// known to be no later than limit.
+// lastUnreadable returns the seqno of the last unreadable document in the tail t. The caller must
+// know that there is such a document, and that its seqno is no higher than the argument limit.
 func (r *tailReader) lastUnreadable(ctx context.Context, t workercmd.Tail, limit uint64) (uint64, error) {
 	for before := t.From; before+1 < limit; {
 		middle := before + (limit-before)/2
@@ -70,8 +73,9 @@ func (r *tailReader) salvage(ctx context.Context, t workercmd.Tail, isPartial *b
 	}
 }
 
-// flushesFail reports whether a copy is seen to stay behind a tail's end while the engine counts
-// failed writes. A disk that is only slow, or hangs, causes none.
+// flushesFail reports whether a copy can't be written to disk. The sign is that its persisted seqno
+// stays below the end of the tail, while the engine's count of failed writes grows. A disk that is
+// only slow, or that hangs, causes no failed writes.
 func (r *tailReader) flushesFail(ctx context.Context, t workercmd.Tail) bool {
 	if r.connect(ctx) != nil { // the reading reports that
 		return false

@@ -4,32 +4,37 @@
 //
 // # Tombstones
 //
-// Each evicted document leaves a tombstone. The more of the quota tombstones use, the sooner they
-// are purged, unless the user has set the purge age. A replica or a backup that has missed a purged
-// tombstone starts again from seqno 0.
+// Each evicted document leaves a tombstone, which takes memory until it reaches the bucket's purge
+// age. So this package lowers the purge age as tombstones use more of the quota, unless the user
+// has set that age. A low age has a price: a replica or a backup that has missed a purged tombstone
+// has to start again from seqno 0.
 //
 // The prepare of a durable write is purged at the same age, and until then its document can't be
-// evicted. So such documents shorten the age too.
+// evicted. So the memory of such documents also counts towards lowering the age.
 //
-// At the shortest purge age, a tombstone lasts up to 4 s. With a 100-byte key it uses about 200
-// bytes, so in theory 200 new keys a second fill 16 % of one MiB. 130 were measured.
+// That limits how many new keys a full cache can take. At the shortest purge age, a tombstone lasts
+// up to 4 s, and with a 100-byte key it uses about 200 bytes. The shortest age applies when
+// tombstones use 16 % of the quota. So in theory each MiB of quota allows 200 new keys a second;
+// 130 were measured.
 //
-// Only the purge age is changed, not the purger's interval. An engine runs its purger whenever a
-// write exceeds the high watermark, but after a change of the interval it can't do so until the old
-// interval has passed.
+// The package only changes the purge age, and not the purger's interval. An engine runs its purger
+// whenever a write takes it over the high watermark. But after a change of the interval, it can't
+// do so until the old interval has passed.
 //
 // # Replicas
 //
-// An engine only evicts from its actives, and only when it is short of memory itself. A node is
-// called crowded if its replicas don't fit, for example after a crash in which it has lost all its
-// actives. The nodes that hold the actives of those replicas then get lower watermarks until the
-// replicas fit.
+// An engine only evicts documents from its actives, and only when it is short of memory itself. So
+// a node can't shrink its replicas: only the nodes with the actives can. A node is called crowded
+// if its replicas don't fit into its quota, for example after a crash in which it has lost all its
+// actives. This package then lowers the watermarks of the nodes that hold the actives of those
+// replicas, so that they evict more, until the replicas fit.
 //
 // A full engine pauses its replications, so the deletions that would free its memory never arrive.
-// Its quota is therefore raised by a quarter, and restored a moment later. The engine then applies
-// the lower watermarks at once, but keeps the higher limit until its usage is below them; no
-// manager is needed for that step. A node whose replicas exceed even the higher limit stays full
-// until an operator raises the quota.
+// To let them in, this package raises the node's quota by a quarter, and restores it a moment
+// later. The engine then goes back to the watermarks of the restored quota at once, but keeps the
+// higher limit on its memory until its usage is below those watermarks. It needs no manager for
+// that last step. If a node's replicas exceed even the higher limit, the node stays full until an
+// operator raises the quota.
 package cache
 
 import (

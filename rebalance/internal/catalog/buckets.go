@@ -1,4 +1,6 @@
-// Package catalog reads and writes the records of nodes and buckets in the manager's store.
+// Package catalog reads and writes the records in the manager's store: the members, the buckets,
+// and the work that a later manager must be able to continue, such as a failover or a node's
+// return. It also makes sure that a write which has failed has no effect: see [SettlingStore].
 package catalog
 
 import (

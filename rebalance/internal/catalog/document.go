@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The cluster document describes the cluster as a whole: the members, and a failover that is not
-// complete. It is one document, so that no member is failed over without a record that lets the
-// next manager continue.
+// The cluster document describes the cluster as a whole. Above all, it has the members, and any
+// failover that is not complete. Both are in one document so that they are written together: a
+// member is never marked as failed over without the record from which the next manager can complete
+// the failover.
 
 const (
 	ClusterKey    = "cluster"

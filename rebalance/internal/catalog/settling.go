@@ -20,17 +20,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A store may apply a write although the call fails, for example because its context ends during
-// the commit. The manager's parts take an error to mean that nothing was written, and this file
-// makes that true:
+// A store may apply a write although the call fails, for example because the call's context ends
+// during the commit. But the rest of the manager takes an error to mean that nothing was written.
+// This file makes that assumption true. To settle a failed write means to make sure that it has no
+// effect, now or later.
 //
-//   - Reads don't see a write unless it has succeeded. They never wait for one.
-//   - A write with an unknown outcome is settled before any other is sent. The old value is written
-//     again, conditionally, which either undoes the write or makes it conflict if it arrives later.
-//   - That is impossible if the key had no value, or if the store is full. A conditional write that
-//     can't succeed then waits for the store's earlier writes, and the key is checked regularly.
+//   - Reads don't see a write unless it has succeeded. Until then they get the old value, without
+//     waiting.
+//   - A write with an unknown outcome is settled before any other write is sent. To settle it, the
+//     old value is written again, on condition that the key still has the revision that was just
+//     read. If the failed write was applied, that undoes it. If it arrives later, the key has a new
+//     revision by then, so the store refuses it.
+//   - The old value can't be written again if the key had no value, or if the store is full. In
+//     those cases, a conditional write is sent that is sure to be refused. Its answer shows that
+//     the store has processed the earlier writes. The key is then checked regularly, in case the
+//     failed write still appears.
 //
-// Repeating the write instead would carry out a command long after it was reported as failed.
+// The failed write could also be settled by repeating it until it succeeds. But that would carry
+// out a command long after it was reported as failed.
 //
 // If the manager dies before it has settled a failed write, the key may have the old or the new
 // value, just as if the manager had died during the write.
@@ -89,8 +96,8 @@ type leasedSettlingStore struct {
 type settlingStore struct {
 	guardedStore
 	wake chan struct{}
-	// undone counts the settled writes. If it changes during a read, the read may have seen a write
-	// that has since been undone.
+	// undone counts the settled writes. If the count changes during a read, the read may have seen
+	// a write that has since been undone, so it is repeated.
 	undone atomic.Uint64
 
 	// locks has the keys that are being written or settled.
@@ -105,8 +112,8 @@ type settlingStore struct {
 // has a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values are the values of the writes, any of which may replace the entry in the field before.
-	// It is empty once the writes are settled.
+	// values has the values that the writes have tried to store. Any of them may still replace the
+	// entry that is in the field before. The list is empty once the writes are settled.
 	values [][]byte
 	// restored is the revision that settling has given to the old value.
 	restored uint64

@@ -7,11 +7,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// With full eviction, an expired document that isn't in memory counts as live data until a
-// compaction of its active copy finds it. No statistic shows such documents. But vbuckets are much
-// alike, so one file at a time is compacted as a sample. If its live data then shrinks by the
-// compaction threshold, the node's other actives follow. The deletions leave the files of all
-// copies fragmented, and ordinary compactions free the space.
+// This file decides when to compact files in order to get rid of expired documents. With full
+// eviction, an expired document that isn't in memory counts as live data until a compaction of its
+// active copy finds it. No statistic shows how many such documents there are. But the vbuckets of a
+// bucket are much alike, so one file at a time is compacted as a sample. If the sample's live data
+// shrinks by at least the compaction threshold, the node's other actives are compacted too.
+//
+// Those compactions delete the expired documents from all copies. That leaves the files fragmented,
+// so the ordinary compactions then free the space.
 
 const (
 	// sampleInterval is the least time between two samples of a bucket on a node.

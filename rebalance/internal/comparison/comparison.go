@@ -1,6 +1,7 @@
-// Package comparison runs comparisons of copies, and stores what they find. It asks the nodes as
-// often as the argument in package verify requires, and words the report. Package findings decides
-// what follows from the results.
+// Package comparison runs comparisons of a vbucket's copies, stores what they find, and describes
+// it in a report. Package verify explains why it takes several readings to prove a difference, and
+// judges those readings. This package fetches them from the nodes. Package findings decides what
+// may happen to the copies afterwards.
 package comparison
 
 import (

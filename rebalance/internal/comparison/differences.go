@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// This file says how copies differ, and which is right. That needn't be the active: after a move,
-// the active is the newer copy.
+// This file describes how copies differ, and works out which copy is right. That needn't be the
+// active. For example, after a move the active is the copy that was built last, so it may be the
+// one that has expiries which were wrongly shortened.
 
 // namedDocuments is how many documents are shown in the description of a difference.
 const namedDocuments = 3
@@ -25,8 +26,9 @@ type comparedPair struct {
 	err error
 }
 
-// bestCopy returns the node whose copy is at least as good as all others of a vbucket, or "" if
-// that is not known. It is only known for expiries: engines shorten them, but never extend them.
+// bestCopy returns the node whose copy is at least as good as all other copies of a vbucket, or ""
+// if that is not known. It is only known if the copies differ in nothing but expiries. Engines may
+// shorten an expiry, but never extend it, so the later expiry is the right one. The function
 // compare is called to decide between replicas that both have later expiries than the active.
 func bestCopy(pairs []comparedPair, compare func(verify.Replica) (verify.Result, error)) string {
 	var rivals []comparedPair
@@ -56,8 +58,9 @@ func bestCopy(pairs []comparedPair, compare func(verify.Replica) (verify.Result,
 	return ""
 }
 
-// describe returns the report's entry for a pair that wasn't found equal. collections has the
-// names of the bucket's collections, and keep is from [bestCopy].
+// describe returns the report's entry for a pair of copies that differ, or that couldn't be
+// compared. The argument collections has the names of the bucket's collections, and the argument
+// keep is the result of [bestCopy].
 func (p comparedPair) describe(bucket string, collections map[uint32]string, keep string) cluster.ReplicaDifference {
 	d := cluster.ReplicaDifference{VB: p.VB, Active: p.Active, Replica: p.Node, Kind: cluster.DiffersDocuments, Keep: keep}
 	if p.err != nil {

@@ -19,11 +19,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// This file reads copies as often as the argument in package verify requires.
+// Clients keep writing during a comparison, so a single reading of a copy proves nothing. This file
+// reads the copies again until a difference, or a failure to read, has either gone away or is
+// proved. Package verify explains why that is enough.
 
 const (
-	// documentRounds is how many readings must agree on a fault. The first weeds out most changes
-	// in flight, without waiting for the replica. The other two are the proof.
+	// documentRounds is how many readings must agree on a fault. The first reading only serves to
+	// rule out most of the changes that were in flight, and doesn't wait for the replica. The other
+	// two are the proof.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
 	rereadInterval = 250 * time.Millisecond
@@ -45,8 +48,9 @@ type readings struct {
 	positions map[string]enginecmd.Position
 }
 
-// beginReadings returns a context that ends if the copy on one of holders changes its history. A
-// stream would then wait for a seqno that the copy no longer has.
+// beginReadings begins a series of readings. The context that it returns ends if the copy on any of
+// the nodes in the argument holders changes its history, for example by a rollback. Otherwise a
+// stream would wait for a seqno that the copy no longer has.
 func (c documentCheck) beginReadings(ctx context.Context, vb uint16, holders ...string) (_ context.Context, _ *readings, done func()) {
 	s := &readings{documentCheck: c, vb: vb, positions: map[string]enginecmd.Position{}}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -64,7 +68,8 @@ func (c documentCheck) beginReadings(ctx context.Context, vb uint16, holders ...
 	}
 }
 
-// highSeqno fails if a copy has changed its history since the last call.
+// highSeqno returns the high seqno of a node's copy. It fails if the copy has changed its history
+// since the last call.
 func (s *readings) highSeqno(ctx context.Context, node string) (uint64, error) {
 	s.mu.Lock()
 	was, isKnown := s.positions[node] // before the query, so that it is the older answer
@@ -138,7 +143,8 @@ func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
 	return isStuck
 }
 
-// skipDropped limits streams to the collections that a node's copy has now.
+// skipDropped makes the given streams leave out the documents of collections that the node's copy
+// no longer has.
 func (s *readings) skipDropped(ctx context.Context, node string, streams ...*verify.Documents) error {
 	stats, err := nodes.StatsOn(ctx, s.Engines, queryTimeout, node, s.bucket, fmt.Sprint("collections-details ", s.vb))
 	if err != nil {
@@ -203,8 +209,8 @@ func (c documentCheck) compareAll(ctx context.Context, r verify.Replica) (verify
 	return keys, err
 }
 
-// requireCaughtUp waits until the copies on holders have everything that their active has now. It
-// fails if one has stalled or left the chain.
+// requireCaughtUp waits until the copies on the given nodes have everything that their active has
+// now. It fails if one of those copies has stalled, or has left the chain.
 func (c documentCheck) requireCaughtUp(ctx context.Context, vb uint16, holders ...string) error {
 	verdicts, _, err := c.awaitCatchUp(ctx, c.bucket, []uint16{vb})
 	for _, node := range holders {
@@ -281,7 +287,8 @@ func (s *readings) readOnce(ctx context.Context, node string, earlier *verify.Re
 		return skipped, err
 	}
 	defer closeDocs()
-	// The engine's version may be unknown, so a finding doesn't end on the strength of it.
+	// Some engine versions skip unreadable documents in silence, and the node's version may be
+	// unknown. So a copy that was found unreadable is always checked for skipped documents.
 	maySkip := s.skipsUnreadable(node) || s.Findings.Known(s.bucket, s.vb, nil).IsUnreadable(node)
 	if !maySkip || config.Kind == cluster.Ephemeral {
 		for _, err := range docs.All {

@@ -1,10 +1,11 @@
 // Package diverged saves the changes that only one copy of a vbucket has, before that
 // copy is deleted.
 //
-// A dead copy can't be streamed, so it is made a replica while it is read, and stays one if the
-// save is interrupted. But a replica is assumed to hold only changes from an active, so it could be
-// deleted unsaved, or be promoted. To prevent that, the copy is first marked in the store, and a
-// marked copy counts as dead.
+// Such a copy is in the dead state, and an engine doesn't stream a dead copy. So the copy is made a
+// replica while it is read. If the save is interrupted, it stays a replica, which is dangerous: the
+// manager assumes that a replica only has changes from an active, so it might delete the copy
+// without saving it, or promote it. To prevent that, the copy is first marked in the store, and the
+// manager treats a marked copy as dead.
 package diverged
 
 import (

@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// An engine that crashes soon after each start is never down for long, so the time that a failover
-// waits for would start again and again. This file recognises such a crash loop.
+// An automatic failover waits until a node has been down for some time. An engine that crashes soon
+// after each start is never down for that long, so it would never be failed over. This file
+// recognises such a crash loop, so that the wait can count from the first crash.
 //
-// Only the end of the engine's process counts, which shows as a refused connection. A network that
-// comes and goes makes a node silent instead.
+// Only the exit of the engine's process counts as a crash. It shows as a refused connection. An
+// unreliable network doesn't look like that, because it makes connections time out instead.
 
 const (
 	// loopCrashes is the number of early crashes in a row that make a crash loop.
@@ -53,8 +54,8 @@ func (l *crashLoop) handleStart(now time.Time) {
 	}
 }
 
-// handleCleanStop forgets the crashes if one of them turns out to have been a clean stop. An
-// agent may only report that once the engine is back.
+// handleCleanStop forgets the crashes if one of them turns out to have been a clean stop. The
+// node's agent may not report such a stop until the engine is back.
 func (l *crashLoop) handleCleanStop(at time.Time) {
 	if l.count > 0 && at.After(l.first) {
 		l.count = 0

@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// An engine visits every vbucket to report a bucket's usage, and sends about a thousand statistics.
-// So each check reads only the busy buckets and one idle bucket, chosen round-robin. It reuses the
-// last usage of the other idle buckets, unless there is a sign of a change:
+// Reading a bucket's usage is expensive: the engine visits every vbucket, and sends about a
+// thousand statistics. So each health check only reads the busy buckets, and one of the idle
+// buckets, chosen round-robin. For the other idle buckets it reuses the last reading, unless there
+// is a sign of a change. The table shows how the check notices each kind of change:
 //
 //	what changes                        how the check knows
 //	failed reads or writes              it asks for these two counters
@@ -41,7 +42,8 @@ type usageReader struct {
 	// count is the number of readings so far.
 	count uint64
 	// others is the part of the engine's total request count that the buckets' last readings don't
-	// account for, such as the requests to deleted buckets.
+	// account for, such as the requests to deleted buckets. If that part is the same at the next
+	// check, no idle bucket has had a request.
 	others uint64
 }
 
@@ -111,8 +113,9 @@ func (u *usageReader) requests() (sum uint64) {
 	return sum
 }
 
-// update reads a bucket's usage. It skips the reading if the bucket has had no requests
-// (unrequested), and its copies and failure counters are unchanged.
+// update reads a bucket's usage. The argument unrequested means that the bucket has had no requests
+// since its last reading. In that case update skips the reading, provided that the bucket's copies
+// and failure counters are unchanged too.
 func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
 	was, known := u.last[bucket]
 	reading := usageReading{since: engine.idleSince(ctx, bucket)}

@@ -20,8 +20,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file reports signs of damaged files. They are no findings, because they have other causes
-// too.
+// This file warns of two signs that a vbucket's file may be damaged: its compactions keep failing,
+// or its engine doesn't finish loading the bucket. Both can have other causes too, so they are only
+// warnings, and aren't recorded as findings.
 
 var failingCompactionsDesc = newDesc("shearpin_compaction_failing_files",
 	"Files whose last two compactions have failed, or lacked room.", "bucket", "node")
@@ -36,7 +37,8 @@ func (in *Inspector) collectCompactions(out chan<- prometheus.Metric, doc store.
 	}
 }
 
-// failingCompactions leaves out copies outside the chains, whose files don't grow.
+// failingCompactions returns a bucket's files whose compactions keep failing. It leaves out the
+// copies that are outside their chains, because their files don't grow.
 func (in *Inspector) failingCompactions(doc store.BucketDoc) []compaction.Failure {
 	return slices.DeleteFunc(in.FailingCompactions(doc.Name), func(f compaction.Failure) bool {
 		return int(f.VB) >= len(doc.Map) || !doc.Map[f.VB].Contains(f.Node)
@@ -48,7 +50,8 @@ func (in *Inspector) fileWarnings(ctx context.Context, doc store.BucketDoc, node
 	return append(compactionWarnings(doc, found, in.failingCompactions(doc)), loadWarnings(doc.Name, found, nodes)...), err
 }
 
-// compactionWarnings returns one warning for the files of a node that need the same cure.
+// compactionWarnings returns the warnings about failing compactions. The files of a node that need
+// the same cure share one warning.
 func compactionWarnings(doc store.BucketDoc, found findings.Bucket, failing []compaction.Failure) (warnings []cluster.NodeWarning) {
 	type cure struct {
 		node, keep string

@@ -9,10 +9,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// This file gives a bucket's problems their kinds and nodes, so that nobody has to read their
-// texts.
+// This file gives each problem of a bucket a kind and a list of nodes. Programs can then decide by
+// those fields, instead of parsing the problem's text.
 
-// addProblems adds problems to both of a bucket's lists.
+// addProblems adds problems to a bucket's status, both as texts and with their details.
 func addProblems(b *cluster.BucketStatus, problems ...cluster.HealthProblem) {
 	for _, p := range problems {
 		b.Problems, b.ProblemDetails = append(b.Problems, p.Text), append(b.ProblemDetails, p)

@@ -13,7 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file reads the statistics that show whether an old copy can be reused.
+// A node that returns may still have its old copies. This file reads the statistics from which
+// package repair decides whether such a copy can be reused: how far tombstones have been purged,
+// and which maximum TTLs the copy has.
 
 func (w repairWorkers) stats(ctx context.Context, bucket, node, group string, only ...string) (map[string]string, error) {
 	return nodes.StatsOn(ctx, w.parts.Guard.SendFor(nodes.Look), w.parts.Limits.Query, node, bucket, group, only...)
@@ -59,7 +61,9 @@ func (w repairWorkers) LowerTTLs(ctx context.Context, doc store.BucketDoc, node 
 	group.SetLimit(parallelReads)
 	for i, vb := range vbs {
 		group.Go(func() error {
-			// Most copies have the current manifest, and this group is much smaller than the next.
+			// First ask only for the uid of the copy's manifest. Most copies have the current
+			// manifest, and need no further check. The statistics with the collections' details are
+			// much larger.
 			key := fmt.Sprintf("vb_%d:manifest:uid", vb)
 			stats, err := w.stats(ctx, doc.Name, node, fmt.Sprint("scopes-details ", vb), key)
 			if err != nil || stats[key] == fmt.Sprint(manifest.UID) {

@@ -13,9 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// A bucket that was loaded on a full disk refuses clients until it is reloaded. So the janitor
-// unloads the bucket once the disk has room. It is then loaded as after a restart: at once by the
-// watcher or, on a failed-over node, as part of the node's return.
+// If an engine loads a bucket while its disk is full, that bucket refuses clients until it is
+// loaded again. So the janitor unloads the bucket once the disk has room. The bucket is then loaded
+// in the same way as after a restart of the engine. Normally the watcher does that at once. On a
+// failed-over node, it is part of the node's return.
+//
+// An incarnation is one load of a bucket on a node.
 
 const (
 	// reloadInterval is the time between two attempts to reload a bucket. The engine doesn't retry
@@ -25,8 +28,8 @@ const (
 	roomPerVBucket = 8 << 10
 )
 
-// reloadRefused periodically unloads the incarnations that have refused admission, until ctx ends.
-// It is independent of the janitor's runs, which may be rare.
+// reloadRefused periodically unloads the incarnations that have refused to admit clients, until ctx
+// ends. It is independent of the janitor's runs, which may be rare.
 func (p *process) reloadRefused(ctx context.Context) {
 	var due map[[2]string]time.Time // the next attempt, by bucket and node
 	for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), insync.WatchInterval, 0))) {
@@ -52,8 +55,8 @@ func (p *process) reloadRefused(ctx context.Context) {
 	}
 }
 
-// tryUnload ends an incarnation unless its disk is known to be full, and reports
-// whether it has tried.
+// tryUnload unloads an incarnation, and reports whether it has tried to. It doesn't try during a
+// maintenance window, while the node is down, or while its disk is known to be full or failing.
 func (p *process) tryUnload(ctx context.Context, incarnation repair.RefusedIncarnation) bool {
 	node, free := p.Health.Node(incarnation.Node), p.Health.FreeDisk(incarnation.Node, incarnation.Bucket)
 	if p.Maintenance.On() || node.State != cluster.NodeUp || node.DiskFails {

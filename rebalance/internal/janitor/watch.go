@@ -16,7 +16,8 @@ import (
 )
 
 // In addition to its repair runs, the janitor's process polls all copies at a fixed interval, even
-// while repairs are not allowed.
+// while repairs are not allowed. The polls show which replicas are in sync, and whether changes
+// reach the disks.
 
 type (
 	watchDue struct{}

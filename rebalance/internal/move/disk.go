@@ -10,11 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A busy engine flushes one vbucket after another, and may need seconds for a round. A wait for its
-// disk takes up to a round, however many moves share it. So a move whose copies have received their
-// data, but not yet persisted it, reports [AwaitsDisk], and the [Mover] may start other moves
-// meanwhile. Many such moves can become ready at once, so each then needs [Machine.Proceed] before
-// its switch. A move whose disks answer promptly does neither.
+// A busy engine flushes one vbucket after another, and may need seconds for a round through all of
+// them. A move that waits for such a disk waits for up to one round, but any number of moves can
+// share that round. So if a move's copies have received their data, but haven't persisted it yet,
+// the move reports [AwaitsDisk], and the [Mover] may start other moves meanwhile.
+//
+// Many of those moves can become ready at once, and their takeovers would slow each other down. So
+// each of them waits for [Machine.Proceed] before its switch. A move whose disks answer promptly
+// doesn't report AwaitsDisk, and doesn't wait for Proceed.
 
 // A move first checks what it is waiting for after firstDiskCheck. The interval then doubles, up to
 // lastDiskCheck.
@@ -23,8 +26,8 @@ const (
 	lastDiskCheck  = time.Second
 )
 
-// diskWait tells a wait for disks from a wait for data that is still in transit, which does load
-// the network.
+// diskWait finds out whether a move is only waiting for disks, or whether its data is still in
+// transit. Only in the first case may other moves start, because data in transit loads the network.
 type diskWait struct {
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
@@ -33,13 +36,18 @@ type diskWait struct {
 	received []string
 }
 
-// seqnoToPersist returns the seqno that the copies must persist, if the old active is at now.
+// seqnoToPersist returns the seqno that the copies must persist. The argument now has the old
+// active's current seqnos. Normally the result is its high seqno.
 //
-// Buckets hand over one after the other, but share the disks. So all swaps of a handover wait for
-// the same round: for the writes from before it began. That is as if they had passed their barriers
-// then, and queued since. But a durable write that was acknowledged meanwhile has not needed the
-// new chain, so its vbucket waits for all writes up to now. So does a swap onto a disk that isn't
-// seen to work, because the old seqno may be the last that it ever persists: see [Mover.ShareWait].
+// The swaps of a handover may wait for less. Its buckets move one after the other, but share the
+// disks. So all its swaps only wait for the writes from before the handover began, which takes one
+// round for all buckets. That is as if they had all passed their barriers at that time, and had
+// been queueing since.
+//
+// A swap must still wait for all writes up to now in two cases. One is that its vbucket has had a
+// durable write meanwhile, because the new chain didn't have to confirm that write. The other is
+// that a disk that it waits for isn't seen to work, because the old seqno may be the last that this
+// disk ever persists: see [Mover.ShareWait].
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
@@ -49,8 +57,10 @@ func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	return now.High
 }
 
-// ShareWait lets the swaps that start from now on share the handover's wait, if all their new
-// copies are on the nodes in flushing. earlier has the nodes' copies when the handover began.
+// ShareWait lets the swaps that start from now on share the handover's wait for the disks. The
+// argument earlier has the nodes' copies as they were when the handover began. The argument
+// flushing lists the nodes whose disks are seen to work. A swap only shares the wait if all the
+// nodes that it waits for are in that list.
 func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string) {
 	m.earlier, m.flushing = earlier, flushing
 }
@@ -93,7 +103,8 @@ func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
 	return append(effects, m.timer(DiskCheck, "", firstDiskCheck))
 }
 
-// checkDisks asks the copies how much they have received, unless they have yet to answer that.
+// checkDisks asks the copies how much they have received, unless they have yet to answer the last
+// such question.
 func (m *Machine) checkDisks() []Effect {
 	d := &m.waits.disk
 	if d.interval == 0 {
@@ -126,10 +137,11 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	return []Effect{AwaitsDisk{}}
 }
 
-// leavesDisksToBarrier reports whether the step may end once the copies have received the data,
-// which saves an urgent swap one of two rounds. No write depends on the first round, because the
-// barrier waits for a later seqno on the same disks. It only keeps a copy that is still persisting
-// its backfill from delaying durable writes, and such a delay costs less than a missed deadline.
+// leavesDisksToBarrier reports whether the step "persist" may end once the copies have received the
+// data, without waiting for their disks. That saves an urgent swap one of its two rounds. No write
+// depends on the first round, because the barrier waits for a later seqno on the same disks. The
+// first round only keeps a copy that is still persisting its backfill from delaying durable writes,
+// and such a delay costs less than a missed deadline.
 func (m *Machine) leavesDisksToBarrier() bool {
 	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }

@@ -1,5 +1,10 @@
 // Package move decides by which steps a vbucket moves without losing a write, and which moves run
 // together. It does no I/O: events go in, and effects come out.
+//
+// A [Machine] takes one vbucket through the steps of its move. A [Mover] decides when each of a
+// bucket's moves starts. A move first builds its new copies, while clients keep using the old
+// active. It then makes its switch, which consists of the takeover and the later steps that put the
+// new chain into use. Once its switch has begun, a move is no longer stopped or aborted.
 package move
 
 import (

@@ -3,12 +3,14 @@ package move
 import "slices"
 
 // A move that only waits for disks is parked: it stays in flight, but no longer counts against the
-// default limits on backfills and switches. Once it is ready, it queues for its switch. No move
-// starts while that queue is full, so no more are open than it takes to keep the switches going.
+// default limits on backfills and switches, so that other moves can start. Once the disks are done,
+// the move is ready, and joins a queue for its switch. No new move starts while that queue is full.
+// So the mover only has as many moves in flight as it needs to keep the switches going.
 
 const (
-	// mostParked bounds the work that a pause has to finish, and the topologies that the janitor
-	// has to undo after a failure. It is also the default limit on the moves of a node.
+	// mostParked is how many moves may be parked. It bounds the work that has to finish before a
+	// rebalance can pause, and the number of topologies that the janitor has to undo after a
+	// failure. It is also the default limit on the moves of a node.
 	mostParked = 512
 	// mostUnpersistedBytes bounds the data of parked moves that is only in memory, because clients'
 	// writes queue behind it for the disk.
@@ -16,15 +18,15 @@ const (
 	// That data may also take at most 1/quotaShare of the bucket's quota. It can't be
 	// evicted, and a node that is full refuses writes.
 	quotaShare = 16
-	// mostParkedBytes bounds all their data, which takes space twice until the old copies are
-	// deleted.
+	// mostParkedBytes bounds all the data in the new copies of parked moves. That data takes space
+	// twice until the old copies are deleted.
 	mostParkedBytes = 128 << 20
 )
 
 // parking is the state of the parked moves.
 type parking struct {
-	// all has every parked move, building those with new copies, and unpersisted those of them
-	// whose backfill isn't on disk yet.
+	// all has every parked move. building has the parked moves that build new copies. unpersisted
+	// has the moves in building whose backfill isn't on disk yet.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue for the switch.
 	ready []uint16
@@ -55,8 +57,8 @@ func (m *Mover) FitQuota(bytes uint64) {
 // running counts the moves in flight that aren't parked.
 func (m *Mover) running() int { return len(m.inFlight) - len(m.parked.all) }
 
-// AwaitsDisk parks a move, if there is room for its data. Under a user's limit on backfills, each
-// move keeps its place.
+// AwaitsDisk parks a move, if there is room for its data. If the user has set a limit on backfills,
+// no move is parked, so that each keeps counting against that limit.
 func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 	plan, ok := m.inFlight[vb]
 	if !ok || m.over || m.parked.all[vb] || m.limits.BackfillsPerNode > 0 {

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// A [Mover] runs its sets first, one at a time, and then the single moves. The moves of a set stay
-// in the schedule as if they were waiting, and are cancelled there when they end.
+// This file decides which moves run together as a [Set]. A [Mover] runs its sets first, one at a
+// time, and then the single moves. The schedule knows nothing of sets. It keeps listing the moves
+// of a running set as waiting, and the mover cancels them in the schedule when they end.
 
 const (
 	// setMovesPerNode and setBytesPerNode limit each node's share of a set, and setMoves limits the

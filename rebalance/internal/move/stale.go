@@ -6,11 +6,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// An old copy that must not resume is kept until its move begins, in case it becomes the last one.
-// The step "replica" then reads the active's seqno, which fails unless the active serves clients,
-// and deletes the copy before it creates the new one.
+// A node that returns may have a stale copy of a vbucket: an old copy that must not catch up by a
+// stream, and has to be built from scratch. The stale copy is kept until its move begins, because
+// it could still become the last copy of the vbucket. The step "replica" then first reads the
+// active's seqno. That read only succeeds if the active serves clients, so it proves that the stale
+// copy isn't needed. Only then does the step delete that copy, and create the new one.
 
-// replaceStale returns the commands that follow a successful one in the step "replica".
+// replaceStale returns the next commands of the step "replica", after the command in the argument
+// done has succeeded.
 func (m *Machine) replaceStale(done request) (asks []Effect) {
 	_, read := done.command.(workercmd.ReadSeqno)
 	_, deleted := done.command.(workercmd.DeleteCopy)

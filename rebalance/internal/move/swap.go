@@ -5,26 +5,27 @@ import (
 	"time"
 )
 
-// A swap is a move that only reorders a chain, as in a graceful failover. Its streams already
-// exist, so the limit on backfills protects nothing. Its cost is that of waking processes, storing
-// the map and publishing it. Swaps that start together stay in step and share all of these, so a
-// [Mover] starts them in batches.
+// A swap is a move that only reorders a chain, as in a graceful failover. It copies no data, so
+// there is no point in applying the limit on backfills to it. What a swap costs is waking
+// processes, storing the map and publishing the map. Swaps that start together stay in step, and
+// share all of these costs, so a [Mover] starts them in batches.
 
 const (
-	// swapBatch is a node's share of a batch. Its takeovers slow each other down: with 6, clients
-	// wait no longer than for moves that start one by one, and with 12 a third longer.
+	// swapBatch is how many swaps of a batch one node may take part in. A node's takeovers slow
+	// each other down. With 6, clients wait no longer than for moves that start one by one, and
+	// with 12 they wait a third longer.
 	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
-	// An urgent batch is sized to take urgentBatchTime. Its vbuckets pause for about half as long,
-	// and an interruption waits for its end. Batches above mostUrgentBatch save little, and put
-	// more takeovers at risk.
+	// An urgent batch, as in a handover, is sized to take urgentBatchTime. The clients of its
+	// vbuckets wait for about half of that time, and an interruption has to wait for the end of the
+	// batch. Batches above mostUrgentBatch save little, and put more takeovers at risk.
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
 	// urgentSwitchTime replaces urgentBatchTime for parked swaps, which only have their switch
 	// left. On overloaded nodes, the round trips alone take that long, and a smaller batch would be
-	// no faster. So these batches never shrink below the first.
+	// no faster. So these batches never shrink below firstUrgentBatch.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 

@@ -25,10 +25,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Several addresses can lead to the same KV engine, and several managers might use the same engine.
-// To detect both cases, each engine is given an identity, which is stored with the list of nodes
-// that the engine sends to clients that have selected no bucket. An engine loses its identity when
-// it restarts, and is then given a new one.
+// Two addresses can lead to the same KV engine, and two managers might use the same engine. To
+// detect both cases, the manager gives each engine an identity. It stores that identity on the
+// engine, inside the list of nodes that the engine sends to clients that have selected no bucket.
+// An engine forgets that list when it restarts, and is then given a new identity.
 
 // identityKey is the store's key for the cluster's identity.
 const identityKey = "identity"

@@ -10,11 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// An engine loads whatever files it finds in a new bucket's folder: those of a cluster that has
-// lost its store, or of Couchbase Server. The files don't record their number of vbuckets.
+// This file checks a new bucket for data that was there before. An engine loads whatever files it
+// finds in the bucket's folder, such as those of a cluster that has lost its store, or of Couchbase
+// Server. That data is only usable if the new bucket has the same number of vbuckets. The files
+// don't record that number, so it is inferred from the highest vbucket that exists.
 
 // ExistingData returns the nodes that have data in a bucket that is being created. It fails if the
-// data belongs to another number of vbuckets, because clients would then look in the wrong ones.
+// data was written with another number of vbuckets, because clients would then look for documents
+// in the wrong vbuckets.
 func (c *Creator) ExistingData(ctx context.Context, nodes []string, config cluster.BucketConfig) (used []string, err error) {
 	copies, err := engineconn.OnNodes(nodes, "looking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
 		return enginecmd.Ask(ctx, c.send, c.limits.Query, node, config.Name, enginecmd.ReadCopies{})
@@ -33,7 +36,8 @@ func (c *Creator) ExistingData(ctx context.Context, nodes []string, config clust
 			}
 		}
 	}
-	// If other vbuckets are missing too, the last ones may have been on nodes that are gone.
+	// The last vbuckets may only be missing because they were on nodes that are gone. That is
+	// plausible if there are gaps among the lower vbuckets too.
 	isPartial := len(found) < size && config.VBuckets/2 < size && size < config.VBuckets
 	if len(used) == 0 || size == config.VBuckets || isPartial {
 		return used, nil

@@ -6,22 +6,32 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// A node may have to be left alone because it is down, its KV engine belongs to another cluster, it
-// has a newer map than the store, it still has flushed documents, or it has served another bucket
-// of the same name. Which of these matter depends on the purpose for which the node is used. This
-// file is the only place that decides it. A command that changes a bucket must also pass the checks
-// in gate_commands.go, whatever its sender's purpose.
+// This file is the only place that decides whether the manager may use a node. There are five
+// reasons to leave a node alone:
+//
+//   - It is down.
+//   - Its KV engine belongs to another cluster.
+//   - It has a newer map than the store.
+//   - It still has the documents of a bucket that was flushed or deleted.
+//   - It has served another bucket of the same name.
+//
+// Which of these reasons matter depends on what the node is to be used for, so each caller names
+// its [Purpose]. A command that changes a bucket must also pass the checks in gate_commands.go,
+// whatever purpose its sender has named.
 
 // Purpose is a reason to use a node, or all nodes of a bucket, together with the checks that must
 // pass first. testdata/gate lists the results for every purpose.
 type Purpose struct {
 	// up means that the node must not be down.
-	up     bool
+	up bool
+	// engine says how sure we must be that the engine belongs to this cluster.
 	engine engineRule
-	// twoNames allows engines that also belong to another member.
+	// twoNames allows an engine that is also known under the name of another member.
 	twoNames bool
-	store    storeRule
-	left     leftRule
+	// store says how sure we must be that the store is up to date.
+	store storeRule
+	// left says what to do about copies that are left over from a flush or a deletion.
+	left leftRule
 	// stranger means that the node must not have served another bucket with the same name while it
 	// was away.
 	stranger bool
@@ -38,7 +48,8 @@ var (
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust changes the point at which a cache frees memory, and so may delete documents.
+	// Adjust changes the point at which a cache frees memory. That may delete documents, so it
+	// needs the same checks as Erase.
 	Adjust = Erase
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
@@ -50,8 +61,8 @@ var (
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
 	// demote sets copies to the dead state after other nodes have taken over their vbuckets.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}
-	// demoteBeside is like demote, but goes through the node's agent, which keeps trying while the
-	// engine does not answer.
+	// demoteBeside is like demote, but for a command that goes through the node's agent. The agent
+	// keeps trying while the engine does not answer.
 	demoteBeside = Purpose{engine: unlessForeign, store: ifConfirmed}
 	// quiesce stops the writes on a node that is about to be failed over.
 	quiesce = Purpose{engine: ifOurs}
@@ -80,12 +91,13 @@ type engineRule int
 
 const (
 	anyEngine engineRule = iota
-	// unlessForeign refuses engines that are known not to be exclusively ours.
+	// unlessForeign refuses an engine that is known to belong to another cluster, or to a second
+	// member. It accepts an engine that hasn't been identified yet.
 	unlessForeign
 	// ifOurs requires that the engine belongs to this cluster. An engine that has not been
 	// identified yet is asked.
 	ifOurs
-	// ifStillOurs always asks the engine again, because it may have restarted.
+	// ifStillOurs is like ifOurs, but always asks the engine again, because it may have restarted.
 	ifStillOurs
 )
 
@@ -103,7 +115,7 @@ type leftRule int
 
 const (
 	anyLeft leftRule = iota
-	// unlessLeft refuses copies that still have to be erased.
+	// unlessLeft refuses a node that has copies which still have to be erased.
 	unlessLeft
 	// erasedFirst erases such copies first.
 	erasedFirst
@@ -117,8 +129,8 @@ type nodeFacts struct {
 	// down is why the node can't be expected to answer.
 	down error
 	// engine is why the KV engine is not exclusively ours. store is why the store can't be trusted.
-	// left is the outstanding erasure. stranger identifies another bucket of the same name that the
-	// node has served.
+	// left is the flush or deletion that the node has yet to carry out. stranger identifies another
+	// bucket of the same name that the node has served.
 	engine, store, left, stranger fact
 }
 
@@ -143,8 +155,9 @@ const (
 	lookForStranger
 )
 
-// gate returns nil if a node may be used, or why it must be left alone. If that can't be decided
-// yet, next is what to do first.
+// gate returns a nil error if a node may be used, and otherwise the reason why it must be left
+// alone. If the facts aren't enough to decide, the result next says what the caller must do before
+// it calls gate again.
 func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	if p.up && facts.down != nil {
 		return decided, facts.down

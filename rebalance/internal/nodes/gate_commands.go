@@ -5,20 +5,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A bucket is held while its nodes have, or may have, something newer than the store. Anything that
-// the manager derives from such a store could destroy data. So the check of the store doesn't
-// depend on the purpose that a sender names: it follows from the command, and a new kind of command
-// gets it by default. This file lists the exceptions.
+// A bucket is held while its nodes have, or may have, something newer than the store. Any command
+// that the manager derives from such a store could destroy data. So this file doesn't rely on the
+// sender of a command to ask for the right check. The kind of the command decides, and by default a
+// command that changes a bucket is refused while the bucket is held. That also covers any kind of
+// command that is added later. This file lists the exceptions.
 //
-// Two things end a hold, and neither needs an exception of its own. An adoption only reads and
-// loads the bucket until it has rewritten the store. An operator can also correct a node's address,
-// or remove the node, which only ends replications.
+// An operator can end a hold in two ways, and the exceptions below are enough for both. One way is
+// an adoption, which only loads and reads the bucket until it has rewritten the store. The other is
+// to correct a node's address or to remove the node, which only has to end replications.
 
 // purposeOfChange returns the checks that a command needs if it changes a bucket.
 func purposeOfChange(command any) Purpose {
 	switch c := command.(type) {
-	// The copies can only be compared or adopted once the bucket is loaded. A manifest would drop
-	// the collections that the store doesn't know.
+	// The bucket must be loaded before its copies can be compared or adopted. But the command must
+	// not carry the store's manifest, which would drop the collections that the store doesn't know.
 	case enginecmd.Create:
 		if !c.HasManifest {
 			return whileHeld
@@ -34,14 +35,15 @@ func purposeOfChange(command any) Purpose {
 			return whileHeld
 		}
 
-	// These fence out an older operation, or a node's clients before a failover. Admit only undoes
-	// such a pause of our own, which would otherwise last as long as the hold.
+	// Prepare fences out an older operation, and Shut keeps clients out of a node before a
+	// failover. Admit only undoes a Shut of our own, which would otherwise last as long as the
+	// hold.
 	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
 		return whileHeld
 
-	// A bucket may need these before its copies can be compared with the store, for example a
-	// higher quota to finish its warm-up. They are refused as soon as there is a sign of an
-	// outdated store.
+	// A bucket may need these commands before its copies can be compared with the store. For
+	// example, it may need a higher quota to finish its warm-up. So they are allowed while the
+	// store is merely unconfirmed, but refused as soon as there is a sign that it is outdated.
 	case enginecmd.Erase, enginecmd.Unload, enginecmd.SetQuota, enginecmd.SetParam:
 		return Configure
 	}

@@ -12,13 +12,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// An ephemeral bucket cancels its tombstone purger when the purge age is set to -1. Another age
-// doesn't start it again; only setting the interval does.
+// This file works around a quirk of ephemeral buckets. If their purge age is set to -1, the engine
+// cancels the task that purges tombstones. Setting another age later doesn't start that task again,
+// so tombstones would pile up. Only setting the purger's interval starts it.
 
 const neverPurge = "-1"
 
-// changeParameter sets a parameter on an engine whose configuration is in stats. If the purger must
-// be restarted, that comes first, because nothing shows the need once the age has changed.
+// changeParameter sets a parameter on an engine. The argument stats has the engine's current
+// configuration. If the purge age changes from -1, the purger is restarted first. In the other
+// order, a failure in between would leave no sign that the purger still has to be restarted.
 func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settings.Stats, key, value string) error {
 	if key == settings.PurgeAgeKey && stats["ep_"+key] == neverPurge {
 		if err := c.restartPurger(ctx, at, stats["ep_"+settings.PurgeIntervalKey]); err != nil {
@@ -28,8 +30,9 @@ func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settin
 	return c.setParameter(ctx, at, key, value)
 }
 
-// restartPurger stops the purger, and then starts it. A bucket that was created with the age -1
-// still has a purger, and would lose it if the interval were set in the middle of a run.
+// restartPurger stops the purger, waits until its task is gone, and then starts it. Stopping it
+// first is necessary because a bucket that was created with the age -1 still has a purger. The
+// bucket would lose that purger if the interval were set in the middle of one of its runs.
 func (c *Creator) restartPurger(ctx context.Context, at bucketOn, interval string) error {
 	if err := c.setParameter(ctx, at, settings.PurgeAgeKey, neverPurge); err != nil {
 		return err

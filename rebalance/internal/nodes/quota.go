@@ -15,10 +15,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// This file keeps the engines' quotas equal to the stored ones. Only an edit may lower a quota to
-// less than the data needs.
+// This file keeps each engine's memory quota for a bucket equal to the quota in the store. There is
+// one exception. If the stored quota is too low for the data on a node, the manager only applies it
+// when an operator has just edited it. Otherwise it leaves the engine's higher quota in place, and
+// reports the difference.
 
-// SetQuota applies an edited quota on a node. If that fails, [Creator.RestoreQuota] applies it.
+// SetQuota applies an edited quota on a node. If that fails, [Creator.RestoreQuota] applies the
+// quota later.
 func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	at := bucketOn{bucket, node}
 	c.missedQuotas.Store(at, true)
@@ -46,8 +49,9 @@ func (c *Creator) RestoreQuota(ctx context.Context, bucket, node string) error {
 			return err
 		}
 		stored := uint64(config.QuotaBytes)
-		// An engine keeps its old quota until it has freed enough memory. Each time the new one was
-		// sent again, it would shrink its checkpoints further.
+		// An engine keeps its old quota until it has freed enough memory for the new one. Don't
+		// send the new quota again meanwhile, because the engine would shrink its checkpoints
+		// further each time.
 		isShrinking := current > stored && desired == stored
 		differs := fmt.Sprintf("quota is %s on %s instead of %s", printable.Size(current), node, printable.Size(stored))
 		if _, isEdit := c.missedQuotas.Load(at); current > stored && (isShrinking || !isEdit) {
@@ -78,8 +82,8 @@ func (c *Creator) RestoreQuota(ctx context.Context, bucket, node string) error {
 	})
 }
 
-// readQuota returns the quota that is in force on a node, and the one that it was last given. Each
-// is 0 if the node doesn't report it.
+// readQuota returns the quota that is in force on a node, and the quota that the node was last
+// given. Each is 0 if the node doesn't report it.
 func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired uint64, err error) {
 	stats, err := StatsOn(ctx, c.send, 0, at.node, at.bucket, "memory")
 	if engineconn.NotOffered(err) { // an embedded node before 0.9
@@ -91,8 +95,9 @@ func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired 
 	return current, desired, err
 }
 
-// fitsQuota reports whether a node can do with a lower quota. For a cache, that means without
-// evictions, unless they have begun or its quota was only extended for a moment.
+// fitsQuota reports whether a node's data fits into a lower quota. The data of a cache only fits if
+// the cache wouldn't have to evict documents. But a cache also counts as fitting if it is already
+// shrinking to that quota, or if package cache has only raised its quota for a moment.
 func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 	const highWatermark = 85
 	switch {

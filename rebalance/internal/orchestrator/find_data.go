@@ -15,13 +15,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// If all addresses have changed, only the data can show that a store and some nodes belong
-// together. Other clusters may have the same node names, buckets and maps, but not the same
-// failover logs, whose UUIDs are random.
+// This file checks whether a store belongs to the nodes that a caller has named. Usually a matching
+// address proves that. But if all addresses have changed, only the nodes' data can prove it.
+// Another cluster may have the same node names, buckets and maps. It can't have the same failover
+// logs, because the UUIDs in those logs are random.
 
-// FindData asks each wanted node that has a member's name whether it has that member's data. silent
-// has an error for each node that can't tell yet. Nodes without the data stay free to join another
-// cluster.
+// FindData asks each wanted node that has a member's name whether it has that member's data. The
+// result silent has an error for each node that can't answer the question yet. A node that doesn't
+// have the data isn't claimed for this cluster, so it can still join another one.
 func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData map[string]bool, silent map[string]error, err error) {
 	var changes addressChanges
 	for _, to := range wanted {
@@ -50,7 +51,8 @@ func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData 
 	return hasData, silent, context.Cause(ctx)
 }
 
-// hasDataOf reports whether the engine that is reached under the name trial has a member's data.
+// hasDataOf reports whether an engine has a member's data. The argument trial is the temporary node
+// name under which that engine is reached.
 func (c *Control) hasDataOf(ctx context.Context, member, trial string) (bool, error) {
 	ctx, cancel := trialContext(ctx) // a warm-up continues, and a later call finds it complete
 	defer cancel()
@@ -66,6 +68,8 @@ func (c *Control) hasDataOf(ctx context.Context, member, trial string) (bool, er
 	return false, err
 }
 
+// hasBranchOf is hasDataOf for one bucket. It takes a history branch that one of the member's
+// copies is known to have, and looks for that branch's UUID in the engine's failover log.
 func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, trial string) (bool, error) {
 	branch, err := c.Janitor.Repairer.Sample(ctx, doc, member)
 	if err != nil || branch.UUID == 0 {
@@ -82,8 +86,9 @@ func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, 
 	}), err
 }
 
-// releaseAgent makes a trial's agent leave the cluster, which it has joined just by answering,
-// unless it is the member's own agent.
+// releaseAgent makes the agent that was reached under the temporary name trial leave the cluster
+// again. An agent joins a cluster just by answering its manager. If that agent is the member's own,
+// it stays.
 func (c *Control) releaseAgent(ctx context.Context, member, trial string) {
 	own, _ := c.Router.Remote.Peer(member)
 	tried, _ := c.Router.Remote.Peer(trial)

@@ -14,18 +14,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A store may be replaced with an older copy while the cluster carries on. Most records are then
-// merely out of date. But some would make the manager repeat work that has long ended, or trust
-// what is no longer true. This file discards or corrects those, and each record's definition says
-// which kind it is.
+// A store may be replaced with an older copy of itself while the cluster carries on. Most records
+// are then merely out of date. But some would make the manager repeat work that has long ended, or
+// trust something that is no longer true. This file discards or corrects those records. The comment
+// on each record's type says what happens to it.
 //
-// The manager learns that its store may be older in two ways. A store that was restored, or opened
-// with Supersede, has unconfirmed buckets: see [Control.DoubtRestoredRecords]. A plain copy of the
-// store only gives itself away by a newer map on the nodes, so an adoption takes the same steps.
+// The manager learns that its store may be older in two ways. If the store was restored from a
+// backup, or opened with Supersede, its buckets are marked as unconfirmed, and
+// [Control.DoubtRestoredRecords] corrects the records at the start. A plain copy of the store has
+// no such mark. It is only noticed when the nodes turn out to have a newer map, and its records are
+// corrected when an operator adopts that map.
 
-// DoubtRestoredRecords does nothing unless the store has buckets that were restored, and haven't
-// been confirmed or adopted since. It must be called before any process starts, because the
-// processes resume the stored work, and confirm buckets.
+// DoubtRestoredRecords discards or corrects the records that are dangerous in an older store. It
+// does nothing unless the store has buckets that were restored, and haven't been confirmed or
+// adopted since. It must be called before any process starts, because the processes resume the
+// stored work, and confirm buckets.
 func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	restored, err := c.Buckets.Copied(ctx)
 	if err != nil || len(restored) == 0 {

@@ -24,8 +24,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The store keeps the last reports, and a record while a rebalance runs. If an orchestrator finds
-// such a record when it starts, that rebalance is no longer running, and the record becomes a
+// The store keeps the reports of the last rebalances. While a rebalance is running, the store also
+// has a record of it. If the orchestrator finds such a record when it starts, the previous
+// orchestrator must have stopped in the middle of that rebalance. The record is then turned into a
 // report.
 
 const (

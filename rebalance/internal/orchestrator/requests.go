@@ -1,6 +1,10 @@
-// Package orchestrator handles all requests that change a cluster, and decides what may happen at
-// the same time: one rebalance, failover or change of members, and repairs in between. It keeps
-// records of rebalances, so that the next manager can report or continue them.
+// Package orchestrator handles all requests that change a cluster, and decides which of them may
+// run at the same time. Only one rebalance, failover or change of members runs at a time, and the
+// janitor repairs the cluster in between. The package also keeps records of rebalances in the
+// store, so that the next manager can report or continue a rebalance that was interrupted.
+//
+// Other packages make their requests through [Control]. The decisions are made by
+// [orchestratorMachine], and the orchestrator's process carries them out.
 package orchestrator
 
 import (

@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
-// The orchestrator restarts failed and interrupted rebalances as its [retryMachine] decides.
+// This file restarts rebalances that have failed, or that the previous manager left unfinished.
+// [retryMachine] decides whether and when to do so, and this file carries out its effects.
 
 type (
 	retryChecked struct {
@@ -40,8 +41,8 @@ func (o *orchestrator) resume(c *actors.Context, report cluster.Report, u *unfin
 	}))
 }
 
-// forgetInherited deletes the record of the previous manager's rebalance, unless a later one has
-// replaced it.
+// forgetInherited deletes the record of the previous manager's rebalance, unless the record of a
+// later rebalance has replaced it.
 func (o *orchestrator) forgetInherited() {
 	if o.inherited != "" {
 		o.records.forget(o.inherited)

@@ -19,20 +19,25 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file gathers the facts for a [maxttl.History]. Modifications are confirmed in the
-// background, because a node that is down at the next edit can no longer say what it has.
+// This file keeps each bucket's [maxttl.History] up to date. When a collection's maximum TTL is
+// modified, the history lists that modification as pending until all copies have it on disk. The
+// modification is then called confirmed. Some later edits are only safe after that. The
+// orchestrator confirms modifications in the background instead of leaving it to the next edit,
+// because a node may be down by then, and couldn't say what its copies have.
 
 type (
-	// ttlsModified asks for a confirmation, and ttlsChecked means that one has ended.
+	// ttlsModified asks the orchestrator to confirm the pending modifications. ttlsChecked means
+	// that an attempt to do so has ended.
 	ttlsModified struct{}
 	ttlsChecked  struct{ again bool }
 )
 
-// branchesTimeout is short, because an edit may go on without an answer.
+// branchesTimeout is how long [ttlEdit.branches] waits for the servers. It is short, because the
+// edit can proceed without their answer.
 const branchesTimeout = 500 * time.Millisecond
 
-// confirmTTLs starts to confirm the pending modifications of all buckets. What fails is tried again
-// at the janitor's next tick.
+// confirmTTLs starts to confirm the pending modifications of all buckets. If that fails for a
+// bucket, it is tried again at the janitor's next tick.
 func (o *orchestrator) confirmTTLs(c *actors.Context) {
 	if o.confirmingTTLs {
 		return
@@ -54,7 +59,9 @@ func (o *orchestrator) confirmTTLs(c *actors.Context) {
 
 var errEditedMeanwhile = errors.New("the collections were edited meanwhile")
 
-// confirmTTLsOf doesn't hold up edits while it waits.
+// confirmTTLsOf waits until all copies of a bucket have its pending modifications on disk, and then
+// records them as confirmed. It doesn't hold the bucket's lock while it waits, so that edits can go
+// on. If there was an edit meanwhile, it fails with [errEditedMeanwhile].
 func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
 	if stored, err := c.Creator.Stored(ctx, bucket); err != nil || (stored.TTLHistory != nil && !stored.TTLHistory.IsPending()) {
 		return err
@@ -145,7 +152,8 @@ type persistenceGoal struct {
 	seqno uint64
 }
 
-// persistenceGoals asks of each copy in the map and its target what the vbucket has now.
+// persistenceGoals returns a goal for each copy in the current map and in the fast-forward map. The
+// goal is the highest seqno that any of these copies of the vbucket has now.
 func persistenceGoals(doc store.BucketDoc, answers map[string]workercmd.Copies) (goals []persistenceGoal) {
 	for i, chain := range doc.Map {
 		vb := uint16(i)

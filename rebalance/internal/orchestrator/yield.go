@@ -14,9 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// An automatic rebuild or failback yields to an add-back and to an operator's rebalance. The
-// automatic run is stopped, and the request is handled as soon as the run has ended. The run's work
-// stays pending, so it starts again later unless the request cancels that work.
+// An automatic rebuild or failback must not hold up an operator's rebalance, or a node that is
+// being added back. So it yields to those requests: the automatic run is stopped, and the request
+// is handled as soon as that run has ended. The rebuild or failback stays pending, so it starts
+// again later, unless the request cancels it.
 
 // ErrYielded is the error in the report of a rebalance that has yielded.
 var ErrYielded = fmt.Errorf("%w, to make way for a returning node or another rebalance", cluster.ErrStopped)
@@ -59,8 +60,8 @@ func (o *orchestrator) stopRun(c *actors.Context, kind rebalancer.Kind, why erro
 	}
 }
 
-// handleDeferred handles the deferred calls once a rebalance has ended. If a failover was waiting
-// too, it has begun by now, and the calls are refused.
+// handleDeferred handles the calls that were waiting for a rebalance to yield, once that rebalance
+// has ended. If a failover was waiting too, it has begun by now, and the calls are refused.
 func (o *orchestrator) handleDeferred(c *actors.Context) {
 	deferred := o.deferred
 	o.deferred = nil

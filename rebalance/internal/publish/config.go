@@ -14,7 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Nodes send clients JSON in Couchbase's format.
+// This file encodes and parses the configurations that nodes hand out to clients. There are two
+// kinds: a bucket's map, and the list of nodes for clients that haven't selected a bucket. Both are
+// JSON in Couchbase Server's format, with a few extra fields that SDKs ignore.
 
 // bucketMap has the content of a bucket's configuration.
 type bucketMap struct {
@@ -40,12 +42,12 @@ type bucketMap struct {
 	Settings Settings
 }
 
-// Settings are those of a bucket's stored settings that its map shows.
+// Settings has those stored settings of a bucket that are published with its map.
 type Settings struct {
 	Kind         cluster.BucketKind
 	TombstoneAge cluster.Lifetime
-	// TombstoneEdit is when that age was last changed. It tells backups that tombstones may have
-	// been purged sooner than today's age says.
+	// TombstoneEdit is when TombstoneAge was last changed. It tells backups that tombstones from
+	// before that time may have been purged sooner than the current age implies.
 	TombstoneEdit time.Time
 	// MinDurability tells package route whether plain writes can wait for a replica.
 	MinDurability string
@@ -108,10 +110,11 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
-	// Stored is the newest revision among the buckets' documents. Revision may be ahead of it.
+	// Stored is the newest revision among the buckets' documents in the store. The field Revision
+	// may be higher.
 	Stored int64 `json:"storeRev,omitempty"`
-	// Partial means that the listed nodes may refuse some buckets for now, whatever a
-	// user's roles are.
+	// Partial means that the listed nodes may refuse some buckets for now, even to a user whose
+	// roles allow those buckets.
 	Partial bool `json:"partial,omitempty"`
 	// Standalone lists the buckets that the node served standalone when it started.
 	Standalone []string `json:"alone,omitempty"`
@@ -292,7 +295,8 @@ type Published struct {
 	VBuckets vbucketTable `json:"vBucketServerMap"`
 	// Standalone means that the node generated the map itself, because no manager uses the bucket.
 	Standalone bool `json:"alone"`
-	// TombstoneAge is the stored setting of an ephemeral bucket, for an adoption. Since 0.9.
+	// TombstoneAge is the stored setting of an ephemeral bucket. It is published so that an
+	// adoption can recover it. Since 0.9.
 	TombstoneAge cluster.Lifetime `json:"tombstoneAge"`
 	// TombstoneEdit is as in [Settings]. Since 0.9.
 	TombstoneEdit time.Time `json:"tombstoneEdit"`
@@ -312,8 +316,8 @@ func (p Published) Version() store.Version {
 	return store.Version{Generation: p.Epoch, Revision: p.Revision}
 }
 
-// Document converts the map to a document for the store. name returns the name of the
-// node at an address.
+// Document converts the map to a document for the store. The function name must return the name of
+// the node at an address.
 func (p Published) Document(name func(addr string) (string, error)) (doc store.BucketDoc, err error) {
 	table := p.VBuckets
 	doc = store.BucketDoc{Name: p.Name, UUID: p.UUID, VBuckets: len(table.Map), Replicas: table.Replicas}

@@ -1,11 +1,14 @@
 // Package publish sends KV nodes everything that they pass on to clients: the map of each bucket,
-// the list of nodes, and the capabilities that clients may use. Nodes accept even a map older than
-// their own, so the package makes sure that an older map never permanently replaces a newer one.
+// the list of nodes, and the capabilities that clients may use. A node accepts any map, even one
+// that is older than the map that it has. So the package makes sure that an older map never
+// permanently replaces a newer one.
 //
-// It also sends the nodes each bucket's collections, as package collections decides.
+// The package also sends the nodes each bucket's scopes and collections. Package collections
+// decides what to send.
 //
-// Some SDKs give up on a node that refuses a bucket. So the list of nodes leaves out a node until
-// it serves all buckets, unless no other node serves more.
+// SDKs pick a node from the list of nodes to open a bucket, and some give up if that node refuses
+// the bucket. So the list only has the nodes that serve the most buckets, which normally means all
+// buckets: see listing.go.
 package publish
 
 import (

@@ -12,12 +12,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file applies the rule of package findings to every kind of rebalance but [KeepCopy], in
-// which an operator has chosen the copy.
+// A finding records that the copies of a vbucket differ, or that one is unreadable. Package
+// findings decides which moves are still safe for such a vbucket. This file applies that decision
+// to every kind of rebalance except [KeepCopy], in which an operator has chosen the copy to keep.
 
-// restrict returns as much of target as the findings allow. Automatic kinds and rebuilds go on
-// without the rest. The others are refused, but only after their moves if those restore replicas.
-// A [KeepCopy] ends the findings instead, and adds the replicas that they have ruled out.
+// restrict returns the map target, without the moves that the findings forbid. What happens because
+// of the moves that are left out depends on the kind of rebalance:
+//
+//   - An automatic run or a rebuild goes on without them.
+//   - Any other rebalance is refused. But if the allowed moves restore replicas, and it wasn't
+//     started from a plan, it makes those moves first, and fails afterwards.
+//   - A [KeepCopy] isn't restricted, because it ends the findings. It also adds the replicas that
+//     the findings had ruled out.
 func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.order.Kind == KeepCopy {
 		return w.fillChosen(ctx, doc, target)

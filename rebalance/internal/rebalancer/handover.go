@@ -12,23 +12,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The buckets of a handover move one after the other, but share one wait for the disks: for the
-// writes from before it began. That wait is long over for a later bucket, and says nothing about a
-// disk that has hung since. So a bucket only relies on it while its targets are seen to persist
-// something.
+// The buckets of a handover move one after the other, but share one wait for the disks: their swaps
+// only wait until the writes from before the handover began are persisted. By the time a later
+// bucket moves, that wait is long over, so it wouldn't notice a disk that has hung since. A bucket
+// therefore only shares the wait while the nodes that get its actives are seen to persist
+// something. This file polls those nodes to find out.
 
-// flushInterval is how recently a disk must have persisted something.
+// flushInterval is how recently a disk must have persisted something to count as working.
 const flushInterval = time.Second
 
-// flushes is a reading of the copies on the nodes that get a bucket's actives, with the nodes that
-// have persisted something since the reading before.
+// flushes is a reading of the copies on the nodes that get a bucket's actives. The field flushing
+// lists the nodes that have persisted something since the previous reading.
 type flushes struct {
 	work     *bucketWork
 	copies   nodeCopies
 	flushing []string
 }
 
-// flushesDue means that it is time for the reading after this one.
+// flushesDue means that it is time for the next reading.
 type flushesDue struct{ last flushes }
 
 // nodeCopies has the copies of a bucket, by node.
@@ -50,7 +51,8 @@ func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) 
 	return earlier
 }
 
-// readTargets leaves out the nodes that don't answer in time, which then don't count as flushing.
+// readTargets reads the copies on the nodes that the bucket's moves go to. It leaves out the nodes
+// that don't answer in time, so those don't count as flushing.
 func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	ctx, cancel := context.WithTimeout(ctx, flushInterval)
 	defer cancel()

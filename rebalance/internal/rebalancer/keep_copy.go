@@ -14,16 +14,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A [KeepCopy] consists of ordinary moves, so the janitor can clean up after it at any point. It
-// goes through its bucket in several stages. To keep n1's copy in the chain [n0 n1 n2]:
+// A [KeepCopy] makes the copy that an operator has chosen the active, and rebuilds all other copies
+// from it. It consists of ordinary moves, so the janitor can clean up after it at any point. It
+// goes through its bucket in several stages. To keep n1's copy in the chain [n0 n1 n2], it makes
+// these chains, one in each stage:
 //
 //	[n1 n0 n2]  [n1 n2 -]  [n1 n0 n2]  [n1 n0 -]  [n1 n0 n2]
 //
-// The switchover comes first, because an active with wrong expiries deletes documents from all
-// copies. Only one replica is missing at a time, so that three copies keep their majority. A retry
-// or the next manager begins again at the first stage, which also fills an empty slot.
+// The first stage makes the chosen copy the active, which is called the switchover. It comes first
+// because an old active with wrong expiries would keep deleting documents from all copies. The
+// later stages delete and rebuild one replica at a time, so that a chain of three keeps its
+// majority. A retry, or the next manager, begins again at the first stage, which also rebuilds a
+// replica that the interrupted run had deleted.
 //
-// If a chain was short to begin with, a last stage fills it. Its finding may have prevented that.
+// A chain may have had an empty slot from the start, for example because its finding prevented a
+// rebuild. One more stage at the end then fills that slot.
 
 // Chosen has the chains that a [KeepCopy] ends with, by vbucket. Their actives are the copies to
 // keep.
@@ -50,8 +55,9 @@ func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 	return chosen, nil
 }
 
-// CheckConsent refuses a choice that loses documents, unless the operator allows that. Keeping a
-// sole copy has no other purpose.
+// CheckConsent refuses a choice that loses documents, unless the argument allowsLoss is set.
+// Without allowsLoss it also refuses to keep a vbucket's only copy, because the only point of that
+// is to accept a loss.
 func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsLoss bool) error {
 	if allowsLoss {
 		return nil
@@ -89,9 +95,10 @@ func (c Chosen) fillStage() int {
 	return 1 + 2*replicas
 }
 
-// target returns the map at the end of a stage. It fails if anything else has changed a chain: the
-// copy to keep may then no longer be the source of the others. It also fails if the run was
-// interrupted before the switchover, because that copy may have been rebuilt from the wrong one.
+// target returns the map at the end of a stage. It fails if anything else has changed a chain,
+// because the chosen copy may then no longer be the source of the others. It also fails if the run
+// was interrupted before the switchover, because the chosen copy may since have been rebuilt from
+// the wrong one.
 func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbmap.Map, error) {
 	target := doc.Map.Clone()
 	for _, vb := range slices.Sorted(maps.Keys(c)) {
@@ -124,9 +131,9 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	return chain
 }
 
-// fillChosen returns target with the empty slots of the chosen vbuckets filled, if this is the
-// stage for that. It avoids nodes that still have a copy, because the janitor keeps those for a
-// reason.
+// fillChosen returns the map target with the empty slots of the chosen vbuckets filled, if this is
+// the stage for that. It avoids the nodes that still have a copy outside the chain. The janitor
+// hasn't deleted such a copy, so it may have data that is needed.
 func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.stage != w.order.Chosen.fillStage() {
 		return target, nil
@@ -150,8 +157,10 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 	return target, nil
 }
 
-// prepareChoice reads the copies to keep in full before anything changes, and records the choice of
-// those that are active. That may be before or after the switchover.
+// prepareChoice runs before each of the first two stages. Before the first, it reads the chosen
+// copies in full, to find unreadable documents while nothing has changed yet. It then records the
+// operator's choice in the findings, for the chosen copies that are active. A copy that was a
+// replica is only active after the switchover, so its choice is recorded before the second stage.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
@@ -191,15 +200,16 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	})
 }
 
-// CanSave reports whether a [KeepCopy] saves a node's copies outside the chains before it gives
-// them up.
+// CanSave reports whether a [KeepCopy] can save a node's copies that are outside their chains,
+// before it gives those copies up. The node has to be a member that is still there.
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()
 }
 
-// acceptLosses saves the copies that may have documents which node's actives lack, reports the
-// loss, and only then deletes the unreadable documents, since that deletes them from replicas too.
+// acceptLosses handles the vbuckets in which keeping the copy on the given node loses documents. It
+// saves the other copies that may have those documents, and reports the loss. Only then does it
+// delete the unreadable documents, because that deletes them from the replicas too.
 func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) error {
 	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "an operator has kept a copy that was damaged, or may have been"}
 	var unreadable []uint16

@@ -1,8 +1,9 @@
 // Package remote commands agents that run in their own processes, next to their KV nodes.
 //
 // Requests survive a broken connection: they are repeated until there is an answer, and an agent
-// executes each of them only once. Answers are held back until all earlier events have been
-// delivered, as if the agent ran in this process.
+// executes each of them only once. An agent also sends events, such as the crash of a replication.
+// The caller only gets an answer after all events that the agent sent before it have been
+// delivered. So it sees both in the same order as if the agent ran in the manager's process.
 package remote
 
 import (

@@ -9,19 +9,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The cause of a finding may pass: a file can be opened again, or clients replace the documents.
-// Since findings block handovers and rebalances, they are checked again even if the passes are off.
+// This file decides when a vbucket with a finding is compared again. The cause of a finding may
+// pass: a file may become readable again, or clients may replace the documents that differ.
+// Findings block handovers and rebalances, so they are checked again even if the regular background
+// comparison is turned off.
 //
-// A finding knows little about copies that were built since. If it ends because other copies are
-// gone, those that remain may still differ. So a new copy is compared even then: see
-// [findings.Finding].Recheck.
+// A vbucket may need another comparison even after its finding has ended. A finding knows little
+// about the copies that were built after it was made. If it ends only because other copies are
+// gone, the remaining copies may still differ. So a copy that has joined the chain meanwhile is
+// always compared: see [findings.Finding].Recheck.
 
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
-	// A check that doesn't end its finding is followed by a pause of pauseFactor times its length,
-	// up to maxPause. An unreadable copy always gets maxPause: its engine counts the failed reads,
-	// and a disk that keeps failing gets its node failed over.
+	// After a check that doesn't end its finding, all checks pause for pauseFactor times as long as
+	// that check took, up to maxPause. If the copy was unreadable, the pause is always maxPause.
+	// Its engine counts the failed reads, and frequent failures would make the disk look broken,
+	// and could get the node failed over.
 	pauseFactor = 4
 	maxPause    = 30 * time.Second
 )
@@ -45,8 +49,9 @@ type recheck struct {
 	due   time.Time
 }
 
-// observe takes the chains of all vbuckets that have findings or are owed a check. A new chain
-// starts over, because it may have a copy that hasn't been read.
+// observe updates the list of vbuckets to check. The argument chains has every vbucket that has a
+// finding, or still needs a comparison after one. If a vbucket's chain has changed, its delay
+// starts again at firstDelay, because the chain may have a copy that hasn't been read.
 func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 	open := map[vbucket]recheck{}
 	for at, chain := range chains {
@@ -59,7 +64,7 @@ func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 }
 
 // due returns the vbuckets that may be checked now. Those that were checked least often come first,
-// because they are the most likely to end.
+// because their findings are the most likely to end.
 func (r *rechecks) due(now time.Time) []vbucket {
 	if now.Before(r.pausedUntil) {
 		return nil
@@ -72,7 +77,8 @@ func (r *rechecks) due(now time.Time) []vbucket {
 	return due
 }
 
-// handleStillOpen handles a check that has left a finding open, or a recheck owed.
+// handleStillOpen schedules the next check of a vbucket whose finding is still open, or whose
+// copies still haven't all been compared.
 func (r *rechecks) handleStillOpen(at vbucket, began, now time.Time, isUnreadable bool) {
 	next := r.open[at]
 	next.delay = min(2*next.delay, maxDelay)

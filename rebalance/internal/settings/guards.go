@@ -8,8 +8,9 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 )
 
-// This file turns the panics of the embedding program's network functions into logged errors. Some
-// callers, such as health checks, would otherwise drop the stack.
+// This file recovers from panics in the embedding program's Dial and LookupHost functions, and
+// turns them into errors. It also logs each panic with its stack, because some callers, such as the
+// health checks, would only keep the error's text.
 
 type (
 	dialFunc   = func(ctx context.Context, network, addr string) (net.Conn, error)

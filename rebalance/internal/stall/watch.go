@@ -1,6 +1,7 @@
-// Package stall implements timeouts for work whose duration depends on the amount of data. Such
-// work has stalled when a reading of its progress has stayed the same for too long. Neither the
-// first reading nor a failed one counts as progress.
+// Package stall implements timeouts for work whose duration depends on the amount of data. A fixed
+// timeout would be wrong for such work. Instead, its progress is read regularly, for example as a
+// seqno or a count of bytes, and the work has stalled when that reading has stayed the same for too
+// long. Neither the first reading nor a failed one counts as progress.
 //
 // A reading must stop changing when the work hangs. So it must not count anything that goes on
 // regardless, such as the writes of clients.

@@ -15,14 +15,17 @@ import (
 // This file reads a copy that may be a replica, in a way that can't harm its engine even if the
 // reader freezes.
 //
-// An ordinary stream has a cursor in the engine's checkpoints. If the engine may not drop it, the
-// checkpoints fill up behind a slow reader, and the engine refuses all writes. If it may, a replica
-// can crash: it announces its file and its memory as one snapshot, and fails an assertion when it
-// begins a second backfill inside that. A disk-only stream has no cursor.
+// An ordinary stream isn't safe for that. It has a cursor in the engine's checkpoints, which the
+// engine may or may not be allowed to drop. If the engine may not drop the cursor, the checkpoints
+// fill up behind a slow reader, and the engine refuses all writes. If it may drop the cursor, a
+// replica can crash. The replica announces its file and its memory as one snapshot, and fails an
+// assertion when it has to begin a second backfill inside that snapshot. So this file uses
+// disk-only streams, which have no cursor.
 //
-// But such a stream only has what is persisted. And a replica raises the stream's end to that of
-// its open snapshot, and sends nothing until that is persisted. The tests for all this are in
-// test/engine/disk_only_test.go.
+// A disk-only stream has two drawbacks, which is why the reader first waits for the copy's disk.
+// The stream only has the changes that are persisted. And a replica extends the stream to the end
+// of its open snapshot, and sends nothing until all of that snapshot is persisted. The tests for
+// all this are in test/engine/disk_only_test.go.
 
 const (
 	queryTimeout = 30 * time.Second
@@ -42,7 +45,7 @@ type Engine interface {
 // Part is the changes of a copy after the seqno From, up to To.
 type Part struct {
 	VB uint16
-	// UUID is the history that From belongs to, unless that is 0.
+	// UUID identifies the history that From belongs to. It isn't needed if From is 0.
 	UUID     uint64
 	From, To uint64
 	// IsIdle means that the copy receives no changes, so its open snapshot will never be complete.
@@ -53,7 +56,8 @@ type Part struct {
 
 // Copy is like [Reader.Stream] for a part of an active or a replica. Unless it fails, the stream
 // has the version of each key that was current at part.To, or a later one. It only lacks purged
-// tombstones, and see [SkipsUnreadable]. ctx only applies to the requests to engine.
+// tombstones, and the unreadable documents that some engines skip: see [SkipsUnreadable]. The
+// context only applies to the requests on the connection in the argument engine.
 func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[mcbp.Frame, error] {
 	request := mcbp.StreamRequest{
 		VBucket: part.VB, Flags: mcbp.StreamFlagIgnorePurged,
@@ -78,8 +82,9 @@ func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[m
 	}
 }
 
-// awaitPersistence waits until a copy has persisted all that it has now, and the rest of its open
-// snapshot if that is going to arrive. isCutOff means that it isn't.
+// awaitPersistence waits until a copy has persisted all that it has now. If the copy is in the
+// middle of a snapshot, it also waits for the rest of that snapshot. But if the copy receives no
+// changes, that rest will never arrive. The result isCutOff is then true.
 func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff bool, err error) {
 	query := func() (kv.SeqnoInfo, error) {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -123,8 +128,9 @@ func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff b
 	return isCutOff, nil
 }
 
-// readDisk reads a disk-only stream. The engine ignores the request's end, so the marker has to
-// show that the stream gets there. The last change doesn't: it may be missing for good reasons.
+// readDisk reads a disk-only stream. The engine ignores the end that the request names, so readDisk
+// checks that the snapshot marker reaches that end. It can't go by the seqno of the last change,
+// because the change at the end may be missing for good reasons.
 func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	request.Flags |= mcbp.StreamFlagDiskOnly
 	end := request.Start
@@ -143,9 +149,9 @@ func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, err
 	}
 }
 
-// readCutOff reads a copy that was cut off in a snapshot, and leaves the stream open. Its cursor
-// does no harm: no changes pile up behind it, and engines only drop a cursor that is behind the
-// flusher's checkpoint.
+// readCutOff reads a copy that was cut off in the middle of a snapshot. It uses an ordinary stream,
+// and leaves it open. The stream's cursor does no harm here. No changes pile up behind it, and
+// engines only drop a cursor that is behind the flusher's checkpoint.
 func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	for f, err := range r.Stream(request) {
 		if !yield(f, err) || err != nil || seqnoOf(f) >= request.End {
@@ -154,8 +160,9 @@ func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, e
 	}
 }
 
-// readUnflushed reads a copy whose flushes fail. Its cursor holds back no more than the flusher's
-// does. It is pinned, so that the engine can't crash if the flushes succeed again.
+// readUnflushed reads a copy whose flushes fail, with an ordinary stream. The stream's cursor holds
+// back no more memory than the flusher's cursor already does. The engine is told not to drop the
+// cursor, so that it can't crash if the flushes succeed again.
 func (r *Reader) readUnflushed(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	if err := r.write(appendControl(nil, "supports_cursor_dropping", "false")); err != nil {
 		yield(nil, err)

@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// A backfill sends each frame as soon as it has it. Waking up for one costs a reader more than
-// handling it, so in a long stream the kernel is told to let frames gather.
+// During a backfill, the engine sends each frame as soon as it has read it. Waking up for a single
+// frame costs the reader more than handling that frame. So in a long stream, the reader tells the
+// kernel to let data gather in the socket before it wakes the reader.
 
 const (
-	// gatherAfter is how many reads a stream takes at once. Short streams end without a delay.
+	// gatherAfter is how many reads of a stream return without a delay, so that a short stream is
+	// never slowed down.
 	gatherAfter = 8
-	// A read then waits for gatherSize bytes, but no longer than gatherTime.
+	// Each later read waits for gatherSize bytes, but no longer than gatherTime.
 	gatherSize = readSize / 2
 	gatherTime = 5 * time.Millisecond
 )

@@ -1,8 +1,9 @@
 // Package nodeagent is "shearpin agent": the process on a KV node's machine that runs the
 // replications into that node.
 //
-// It accepts commands from one manager at a time, as long as that manager renews its session, and
-// changes nothing by itself. Package bucketworker decides which commands run, and in which order.
+// The agent accepts commands from one manager at a time, and only for as long as that manager
+// renews its session. It changes nothing by itself. Package bucketworker decides which commands
+// run, and in which order.
 package nodeagent
 
 import (

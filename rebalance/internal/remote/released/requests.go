@@ -1,5 +1,5 @@
-// Package released serves managers that send a KV engine single requests instead of commands, as
-// release 0.2 does.
+// Package released lets an agent serve managers of release 0.2. Those managers don't send the
+// commands of package enginecmd. They send single requests for the KV engine instead.
 package released
 
 import (
