@@ -43,7 +43,7 @@ func nodesOf(err error) (names []string) {
 		names = []string{e.Node}
 	}
 	wrapped := []error{errors.Unwrap(err)}
-	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // as above
+	if several, ok := err.(interface{ Unwrap() []error }); ok {
 		wrapped = several.Unwrap()
 	}
 	for _, cause := range wrapped {
