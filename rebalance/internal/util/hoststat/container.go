@@ -32,6 +32,19 @@ func (m *Meter) container() (c Container) {
 	return c
 }
 
+// containerLimit returns the memory limit of the engine's container, or the zero value.
+//
+// An engine that was started by a release before 1.2 has recorded its cgroup, but not its
+// container. Those releases took the agent's container for the engine's, and so does this function
+// until the engine restarts. The exception is an agent that is process 1, because it has a
+// container to itself.
+func (m *Meter) containerLimit() Space {
+	if !m.has(ContainerFile) && m.has(CgroupFile) && os.Getpid() != 1 {
+		return containerMemory(m.root)
+	}
+	return m.container().Memory
+}
+
 // isOther reports whether c is known to have another root file system than this process.
 func (c Container) isOther() bool { return c.Root != 0 && c.Root != rootDevice() }
 

@@ -36,3 +36,17 @@ func TestAnEngineInAnotherContainerIsMeasuredByItsOwnRecord(t *testing.T) {
 	assert.Zero(t, m.Disk("/no/such/volume"), "the agent's root is not the engine's disk")
 	assert.NotZero(t, m.Disk("data"))
 }
+
+// An upgrade restarts the agent, but not the engine.
+func TestAnEngineFromBefore12IsTakenToShareTheAgentsContainer(t *testing.T) {
+	folder := t.TempDir()
+	m := New(folder)
+	m.root = fstest.MapFS{"sys/fs/cgroup/memory.max": {Data: []byte("2000\n")}}
+	assert.Zero(t, m.Report().Memory, "no release of Shearpin has started the engine")
+
+	require.NoError(t, os.WriteFile(filepath.Join(folder, CgroupFile), []byte("0::/\n"), 0o600))
+	assert.Equal(t, Space{Size: 2000, Free: 2000}, m.Report().Memory)
+
+	require.NoError(t, os.WriteFile(filepath.Join(folder, ContainerFile), []byte("{}"), 0o600))
+	assert.Zero(t, m.Report().Memory, "the engine has restarted in a container without a limit")
+}

@@ -74,6 +74,8 @@ type Report struct {
 // Meter only knows the time.
 type Meter struct {
 	folder string
+	// root is the file system that has /proc and /sys.
+	root fs.FS
 	// waiting counts the file system calls in progress.
 	waiting atomic.Int32
 }
@@ -83,7 +85,7 @@ func New(folder string) *Meter {
 	if folder == "" {
 		return nil
 	}
-	return &Meter{folder: folder}
+	return &Meter{folder: folder, root: os.DirFS("/")}
 }
 
 // maxWaiting bounds the threads that a hanging disk can block. Calls into a file system can't be
@@ -126,7 +128,7 @@ func (m *Meter) Report() Report {
 	r := Report{Disk: m.Disk("")}
 	m.measure(func() {
 		cgroups, _ := os.ReadFile(filepath.Join(m.folder, CgroupFile)) // without it, no cgroup is known to be the engine's
-		r.Memory = memory(os.DirFS("/"), string(cgroups)).narrow(m.container().Memory)
+		r.Memory = memory(m.root, string(cgroups)).narrow(m.containerLimit())
 		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
 			r.Stopped = stopped.ModTime()
 		}
@@ -142,11 +144,14 @@ func (m *Meter) Report() Report {
 
 // Stopping reports whether the engine is shutting down, or has done so.
 func (m *Meter) Stopping() (ok bool) {
-	m.measure(func() {
-		_, err := os.Stat(filepath.Join(m.folder, StoppingFile))
-		ok = err == nil
-	})
+	m.measure(func() { ok = m.has(StoppingFile) })
 	return ok
+}
+
+// has reports whether a file exists in the engine's folder.
+func (m *Meter) has(name string) bool {
+	_, err := os.Stat(filepath.Join(m.folder, name))
+	return err == nil
 }
 
 // HasExited reports whether the engine's process is proved to have ended. A refused connection is
