@@ -80,7 +80,13 @@ func (a *Agent) checkDaemonFiles(ck *checker) {
 		return
 	}
 	c, err := a.DaemonConfig()
-	if !ck.noError("daemon", err) || c.MayBeInOtherContainer() {
+	if !ck.noError("daemon", err) {
+		return
+	}
+	if warning := c.ConnectionsWarning(); warning != "" {
+		ck.warnf("daemon.settings_file", "%s", warning)
+	}
+	if c.MayBeInOtherContainer() {
 		return
 	}
 	if err := c.Check(context.Background()); a.allowsMissingEngine && errors.Is(err, fs.ErrNotExist) {

@@ -1,7 +1,7 @@
 package daemon
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
@@ -17,6 +17,55 @@ const (
 	reservedForFiles         = 2050
 	reservedForThreads       = 3 * (64 + 2)
 )
+
+// minSystemConnections is the lowest limit that [shareConnections] chooses for the system ports.
+// The agent, the manager and the replications of a small cluster need that many.
+const minSystemConnections = 100
+
+// shareConnections sets system_connections if settings only has max_connections.
+//
+// The daemon gives clients the difference between the two settings, as an unsigned number. With the
+// default for system_connections, a max_connections of 5,000 would leave clients no connection, and
+// a lower one would wrap around to no limit at all. So clients get at least half of max_connections.
+// If the other half is too little for the system ports, the total is raised.
+func shareConnections(settings object) {
+	if settings["max_connections"] == nil || settings["system_connections"] != nil {
+		return
+	}
+	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections) // 0 has always let clients in
+	system := min(wanted/2, defaultSystemConnections)
+	clients := wanted - system
+	system = max(system, minSystemConnections)
+	settings["max_connections"], settings["system_connections"] = clients+system, system
+}
+
+// ConnectionsWarning says what is wrong with the connection limits in [Config].Settings, or
+// returns "". The daemon accepts such limits, so they are no error.
+func (c *Config) ConnectionsWarning() string {
+	settings := c.ownSettings()
+	all := countOr(settings["max_connections"], defaultConnections)
+	system := countOr(settings["system_connections"], defaultSystemConnections)
+	rule := fmt.Sprintf("clients get max_connections (%d) minus system_connections (%d)", all, system)
+	switch {
+	case all == system:
+		return rule + ", so no client can connect"
+	case all < system:
+		return rule + ", and the engine takes a negative result for no limit, so clients can use up its open files"
+	}
+	return ""
+}
+
+// ownSettings returns the operator's settings, completed by [shareConnections]. It returns nil if
+// they are invalid, which is reported when they are written.
+func (c *Config) ownSettings() object {
+	given, err := parseSettings(c.Settings)
+	if err != nil {
+		return nil
+	}
+	settings := merge(object{}, given)
+	shareConnections(settings)
+	return settings
+}
 
 // fitConnections lowers the connection limits in settings, so that clients can't use up the
 // descriptors that the daemon needs for its disk. If it had to, it returns a warning.
@@ -45,10 +94,9 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 		openFiles, all-system, openfiles.Advice)
 }
 
-// countOr returns the value of a setting that has passed [isCount], or fallback if it isn't set.
+// countOr returns the value of a setting that is a whole number, or fallback if it isn't set.
 func countOr(value any, fallback uint64) uint64 {
-	number, _ := value.(json.Number)
-	if count, err := strconv.ParseUint(string(number), 10, 64); err == nil {
+	if count, err := strconv.ParseUint(fmt.Sprint(value), 10, 64); err == nil {
 		return count
 	}
 	return fallback
@@ -56,9 +104,9 @@ func countOr(value any, fallback uint64) uint64 {
 
 // fewFiles returns the warning of [fitConnections] for the engine's last start.
 func (c *Config) fewFiles() string {
-	given, err := parseSettings(c.Settings)
-	if err != nil || c.Command == Embedded { // the error is reported when the settings are written
+	settings := c.ownSettings()
+	if settings == nil || c.Command == Embedded {
 		return ""
 	}
-	return fitConnections(merge(object{}, given), c.readLaunch().OpenFiles)
+	return fitConnections(settings, c.readLaunch().OpenFiles)
 }

@@ -1,6 +1,8 @@
 package daemon
 
 import (
+	"encoding/json"
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -50,4 +52,45 @@ func TestTheAgentWritesTheSettingsForTheEnginesContainer(t *testing.T) {
 	assert.Equal(t, "/opt/couchbase", settings["root"])
 	assert.EqualValues(t, 5752, settings["max_connections"])
 	assert.Contains(t, c.fewFiles(), "8000 open files, so it accepts at most 2876 connections")
+}
+
+// written returns the connection limits that an engine with plenty of descriptors gets.
+func written(t *testing.T, given string) (clients, system uint64) {
+	c := &Config{Folder: t.TempDir(), Listen: ":1", Local: "127.0.0.1:2", Passwords: []string{"x"}, Settings: []byte(given)}
+	settings, err := c.settings(t.Context(), "y")
+	require.NoError(t, err)
+	text, err := json.Marshal(settings)
+	require.NoError(t, err)
+	limits := struct {
+		All    uint64 `json:"max_connections"`
+		System uint64 `json:"system_connections"`
+	}{60000, 5000}
+	require.NoError(t, json.Unmarshal(text, &limits))
+	return limits.All - limits.System, limits.System
+}
+
+func TestClientsGetAShareOfMaxConnections(t *testing.T) {
+	for wanted, want := range map[int][2]uint64{
+		0: {55000, 5000}, 1: {1, 100}, 50: {25, 100}, 352: {176, 176}, 5000: {2500, 2500}, 5001: {2501, 2500}, 30000: {25000, 5000},
+	} {
+		clients, system := written(t, fmt.Sprintf(`{"max_connections": %d}`, wanted))
+		assert.Equal(t, want, [2]uint64{clients, system}, wanted)
+	}
+}
+
+func TestAPairOfConnectionLimitsIsKeptButMayCauseAWarning(t *testing.T) {
+	for given, want := range map[string]string{
+		`{}`:                        "",
+		`{"max_connections": 5000}`: "",
+		`{"max_connections": 900, "system_connections": 100}`: "",
+		`{"max_connections": 900, "system_connections": 900}`: "no client can connect",
+		`{"max_connections": 900, "system_connections": 901}`: "no limit",
+		`{"system_connections": 60000}`:                       "no client can connect",
+	} {
+		warning := (&Config{Settings: []byte(given)}).ConnectionsWarning()
+		assert.Contains(t, warning, want, given)
+		assert.Equal(t, want == "", warning == "", "%s: %s", given, warning)
+	}
+	clients, system := written(t, `{"max_connections": 900, "system_connections": 900}`)
+	assert.Equal(t, [2]uint64{0, 900}, [2]uint64{clients, system})
 }
