@@ -57,7 +57,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Errors: &catalog.PeerErrors,
 		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem,
 		SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
-		AfterAdmission: config.AfterAdmission, Release: cmp.Or(config.Release, release.Name),
+		AfterAdmission: config.AfterAdmission, Expiries: config.Expiries, Release: cmp.Or(config.Release, release.Name),
 	}
 	if config.Peers != nil {
 		options.Peers = func() (*tls.Config, error) { return a.config.Load().Peers() }
@@ -73,8 +73,8 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 //
 // New credentials and certificates, and the fields Mechanisms and AllowPlainAuth, apply to new
 // connections. The result restart lists the changed fields that only take effect with the next
-// [OpenAgent]. The fields Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Dial and
-// LookupHost are ignored.
+// [OpenAgent]. The fields Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission,
+// Expiries, Dial and LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
 		return nil, a.closedError()

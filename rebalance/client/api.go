@@ -286,12 +286,24 @@ type Configuration struct {
 	// Expiring contains a message for each certificate that has expired, or will expire
 	// within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
+	// Certificates has the same certificates as Expiring, followed by those of the standbys and of
+	// etcd's members. Since 1.3.
+	Certificates []ManagerCertificate `json:"certificates,omitempty"`
 	// Restart are the keys that have changed since the manager was started and need a restart.
 	Restart []string `json:"restart,omitempty"`
 	// Missing are buckets that the manager has yet to create.
 	Missing []MissingBucket `json:"missing_buckets,omitempty"`
 	// Differences lists where the cluster differs from the configuration.
 	Differences []Difference `json:"differences,omitempty"`
+}
+
+// ManagerCertificate is a chain of certificates that a manager depends on, and that has expired or
+// will expire within two weeks. The chain that a member of etcd presents has a Key such as
+// etcd.endpoints[0].certificate.
+type ManagerCertificate struct {
+	cluster.CertificateExpiry
+	// Manager is the name of the manager. It is empty if the store isn't in etcd.
+	Manager string `json:"manager,omitempty"`
 }
 
 // MissingBucket is a configured bucket that does not exist yet. Reason is empty as long as nothing

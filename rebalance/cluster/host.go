@@ -33,6 +33,9 @@ type NodeWarning struct {
 	Kind WarningKind `json:"kind"`
 	// Subkind narrows down some kinds, and is empty for the others. Since 1.3.
 	Subkind WarningKind `json:"subkind,omitempty"`
+	// Fingerprint is only set for a WarningCertificate. It identifies the certificate, as in
+	// [CertificateExpiry]. Since 1.3.
+	Fingerprint string `json:"fingerprint,omitempty"`
 	// Text describes the warning in a sentence.
 	Text string `json:"text"`
 }

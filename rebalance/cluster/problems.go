@@ -7,6 +7,9 @@ type HealthProblem struct {
 	// Nodes are the nodes that have the problem. It is empty if the problem can't be attributed to
 	// particular nodes.
 	Nodes []string `json:"nodes,omitempty"`
+	// IsManagement means that the problem is on the management port, and not on an engine. Nodes
+	// then has the node on the leader's machine, if there is one.
+	IsManagement bool `json:"management,omitempty"`
 	// Text describes the problem in a sentence.
 	Text string `json:"text"`
 }

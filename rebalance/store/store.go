@@ -137,4 +137,7 @@ type Standby struct {
 	// BucketSettings is false if the standby's release is older than 0.8: see
 	// [Buckets.RequireBucketSettings].
 	BucketSettings bool `json:"bucket_settings,omitempty"`
+	// Expiring describes the standby's certificates that expire soon, for the leader to report. It
+	// is optional, and the store doesn't interpret it. Since 1.3.
+	Expiring string `json:"expiring,omitempty"`
 }

@@ -3,11 +3,13 @@ package main
 import (
 	"crypto/tls"
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
@@ -16,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/certtest"
 )
 
 // awaitProblem waits until the status has a text, and requires that the cluster then isn't healthy.
@@ -110,4 +113,25 @@ func TestTheStatusSaysHowToSaveWhatAnEngineDoesNotPersist(t *testing.T) {
 			c.requireDocuments()
 		})
 	}
+}
+
+func TestTheStatusWarnsOnceOfACertificateThatAgentsDependOn(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	c, root := newFaultyCluster(t, 2, 2, 1), certtest.Root(t, "root", 1000*time.Hour)
+	issue := func(left time.Duration) {
+		issuer := root.Issuer("issuer", left)
+		own := issuer.Leaf("agent", 1000*time.Hour)
+		require.NoError(t, os.WriteFile(filepath.Join(c.dir, "own.pem"), append(certtest.PEM(own, issuer), own.KeyPEM()...), 0o600))
+	}
+	issue(24 * time.Hour)
+	c.startAgents("monitoring: {listen: '127.0.0.1:0', tls: {certificate: own.pem, key: own.pem}}")
+	text := c.awaitOutput("shearpin status", `n0: its agent's monitoring.tls.certificate depends on the CA "issuer"`, "the same for n1")
+	assert.Equal(t, 1, strings.Count(text, "expires"), text)
+	c.healthy()
+	issue(1000 * time.Hour)
+	require.Eventually(t, func() bool {
+		text, err := c.run("shearpin status")
+		return err == nil && !strings.Contains(text, "expires")
+	}, within, slow)
 }

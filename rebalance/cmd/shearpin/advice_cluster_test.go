@@ -96,12 +96,13 @@ func (c *faultyCluster) startNode(i int, addr string) *kvnode.Node {
 	return node
 }
 
-// startAgents starts an agent for each node.
-func (c *faultyCluster) startAgents() {
+// startAgents starts an agent for each node, with further keys in its configuration.
+func (c *faultyCluster) startAgents(keys ...string) {
 	c.t.Helper()
 	for _, node := range c.nodes {
 		name, endpoint := node.Name(), "unix:"+filepath.Join(c.dir, node.Name()+".sock")
-		text := fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %s.state}", name, node.Addr(), endpoint, name)
+		text := fmt.Sprintf("node: %s\nengine: %q\nlisten: %q\nstate: %s.state\n", name, node.Addr(), endpoint, name)
+		text += strings.Join(keys, "\n")
 		require.NoError(c.t, os.WriteFile(filepath.Join(c.dir, name+".yaml"), []byte(text), 0o600))
 		new(service).start(c.t, c.dir, filepath.Join(c.dir, name+".log"), "agent", "--config", name+".yaml")
 		c.awaitOutput("shearpin nodes edit "+name+" --agent "+endpoint, "its agent at")

@@ -12,18 +12,22 @@ import (
 	"os/signal"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // agentCommand runs the agent of a KV node.
@@ -56,7 +60,7 @@ func (c *agentCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	file.AllowMissingEngine()
+	file.AllowEngineProblems()
 	return runService(file, file.Log, s, c.replicate)
 }
 
@@ -73,6 +77,9 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	registry.MustRegister(collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), config.ExpiryMetric(file.Expiries))
 	options.Metrics = registry
+	var stopWatching func()
+	options.Expiries, stopWatching = watchExpiries(file)
+	defer stopWatching()
 	path, private := transport.Socket(file.Listen)
 	if private {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -149,6 +156,23 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keepe
 	level.Set(file.Log.Level.Slog())
 	_, restart := first.Changes(file)
 	log.Info("configuration_reloaded", "restart", restart)
+}
+
+// expiryInterval is the time between two readings of the agent's certificates.
+const expiryInterval = 5 * time.Second
+
+// watchExpiries keeps reading the certificates that file names, until stop is called. The function
+// latest returns the last result, and doesn't wait for the disk.
+func watchExpiries(file *config.Agent) (latest func() []cluster.CertificateExpiry, stop func()) {
+	var known atomic.Pointer[[]cluster.CertificateExpiry]
+	known.Store(new(file.Expiries()))
+	ctx, stop := context.WithCancel(context.Background())
+	go func() { // nobody waits for it, because the disk may hang
+		for timing.Sleep(ctx, expiryInterval) {
+			known.Store(new(file.Expiries()))
+		}
+	}()
+	return func() []cluster.CertificateExpiry { return *known.Load() }, stop
 }
 
 // keepDaemon starts a keeper, which keeps the configuration of the agent's engine up to date and

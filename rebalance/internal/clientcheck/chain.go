@@ -1,7 +1,6 @@
 package clientcheck
 
 import (
-	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/certchain"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -32,15 +32,11 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 		newest := slices.MaxFunc(presented, func(a, b *x509.Certificate) int { return a.NotBefore.Compare(b.NotBefore) })
 		options.CurrentTime = newest.NotBefore
 		if chains, _ = leaf.Verify(options); len(chains) == 0 {
-			chains = [][]*x509.Certificate{presented}
+			chains = certchain.Build(presented, nil)
 		}
 	}
-	var r result
-	for _, chain := range chains { // clients can use the chain that lasts longest
-		if first := firstToExpire(chain); first.expires.After(r.first.expires) {
-			r.first = first
-		}
-	}
+	first := certchain.FirstToExpire(chains)
+	r := result{first: certificate{name(first.Subject), first.NotAfter, certchain.Fingerprint(first)}}
 
 	// If the manager is configured with CAs, they are the CAs of the engines' certificates. An
 	// unknown CA therefore proves nothing if the manager has none, or on the management port, whose
@@ -77,9 +73,4 @@ func checkName(leaf *x509.Certificate, addr, otherName string) error {
 	return leaf.VerifyHostname(host)
 }
 
-func firstToExpire(chain []*x509.Certificate) certificate {
-	first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
-	return certificate{name(first.Subject), first.NotAfter}
-}
-
-func name(n pkix.Name) string { return printable.Line(cmp.Or(n.CommonName, n.String())) }
+func name(n pkix.Name) string { return printable.Line(certchain.Name(n)) }

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -25,12 +26,11 @@ const (
 	// shortInterval is the time between attempts on a port that has a problem, so that the status
 	// soon shows when the problem is cured. It also applies to a failing port that hasn't worked
 	// since this manager began to lead, so that a new leader soon reports a problem that its
-	// predecessor knew.
+	// predecessor knew. The same goes for a node that has just come up, so that a rolling restart
+	// that locks clients out stops before the next node.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts must fail in a row before the port has a problem.
 	maxFailures = 3
-	// ExpiryWarning is how long before its expiry a certificate causes a warning.
-	ExpiryWarning = 14 * 24 * time.Hour
 )
 
 // Port is an address that clients connect to.
@@ -57,8 +57,9 @@ type result struct {
 }
 
 type certificate struct {
-	subject string
-	expires time.Time
+	subject     string
+	expires     time.Time
+	fingerprint string
 }
 
 // history is what is known about one port.
@@ -68,7 +69,8 @@ type history struct {
 	// inconclusive. A success resets it, and so does a change from one of these outcomes to the
 	// other.
 	failures int
-	// hasWorked means that some attempt has succeeded since this manager began to lead.
+	// hasWorked means that some attempt has succeeded since this manager began to lead, and since
+	// the port's node last came up.
 	hasWorked bool
 	// isUp means that the port's node is up. Otherwise the port isn't tried and nothing is reported
 	// about it, because the node's state already says more.
@@ -93,7 +95,7 @@ func (m machine) due(isUp map[Port]bool, now time.Time) (ports []Port) {
 		}
 		h := m[port]
 		hasReturned := isUp[port] && !h.isUp // try at once, because the restart may have cured a problem
-		h.isUp = isUp[port]
+		h.isUp, h.hasWorked = isUp[port], h.hasWorked && !hasReturned
 		if h.isUp && !h.isRunning && (hasReturned || !now.Before(h.next)) {
 			h.isRunning = true
 			ports = append(ports, port)
@@ -126,13 +128,24 @@ func (m machine) handleResult(port Port, r result, now time.Time) {
 type Report struct {
 	Problems []cluster.HealthProblem
 	Warnings []cluster.NodeWarning
+	// Expiries says when the chain of each port expires. It leaves Key and CA empty.
+	Expiries map[Port]cluster.CertificateExpiry
 }
 
 func (m machine) report(now time.Time) (r Report) {
+	onEngines := map[string]bool{} // by fingerprint
 	for _, port := range slices.SortedFunc(maps.Keys(m), comparePorts) {
 		h := m[port]
 		if !h.isUp {
 			continue
+		}
+		first := h.last.first
+		if !first.expires.IsZero() {
+			if r.Expiries == nil {
+				r.Expiries = map[Port]cluster.CertificateExpiry{}
+			}
+			r.Expiries[port] = cluster.CertificateExpiry{At: first.expires, Fingerprint: first.fingerprint}
+			onEngines[first.fingerprint] = onEngines[first.fingerprint] || !port.IsManagement
 		}
 		if h.failures >= maxFailures && h.last.failure != "" {
 			r.Problems = append(r.Problems, port.problem(h.last))
@@ -142,27 +155,35 @@ func (m machine) report(now time.Time) (r Report) {
 			r.Warnings = append(r.Warnings, port.warning(cluster.WarningUnchecked,
 				"the manager can't check whether new clients can connect to %s: %s", port.describe(), h.last.reason))
 		}
-		if first := h.last.first; !first.expires.IsZero() && first.expires.Sub(now) < ExpiryWarning {
-			r.Warnings = append(r.Warnings, port.warning(cluster.WarningCertificate,
-				"on %s, %s. No new client can connect after that time", port.describe(), first.describe(now)))
+		isRepeated := port.IsManagement && onEngines[first.fingerprint] // usually they share their CA
+		if e, usesTLS := r.Expiries[port]; usesTLS && e.IsNear(now) && !isRepeated {
+			w := port.warning(cluster.WarningCertificate,
+				"on %s, %s. No new client can connect after that time", port.describe(), first.describe(now))
+			w.Fingerprint = first.fingerprint
+			r.Warnings = append(r.Warnings, w)
 		}
 	}
 	return r
 }
 
+// comparePorts puts the engines' ports before the management port.
 func comparePorts(a, b Port) int {
-	return slices.Compare([]string{a.Node, a.Addr}, []string{b.Node, b.Addr})
+	key := func(p Port) []string { return []string{strconv.FormatBool(p.IsManagement), p.Node, p.Addr} }
+	return slices.Compare(key(a), key(b))
 }
 
+// describe leaves out an engine's address, so that the same finding on several nodes can be printed
+// once.
 func (p Port) describe() string {
 	if p.IsManagement {
 		return "the management port " + p.Addr
 	}
-	return "its client port " + p.Addr
+	return "its client port"
 }
 
 func (p Port) problem(r result) cluster.HealthProblem {
-	problem := cluster.HealthProblem{Kind: r.failure, Text: fmt.Sprintf("new clients can't connect to %s: %s", p.describe(), r.reason)}
+	text := fmt.Sprintf("new clients can't connect to %s: %s", p.describe(), r.reason)
+	problem := cluster.HealthProblem{Kind: r.failure, IsManagement: p.IsManagement, Text: text}
 	if !p.IsManagement {
 		problem.Text = p.Node + ": " + problem.Text
 	} else if r.failure == cluster.ProblemConnection {

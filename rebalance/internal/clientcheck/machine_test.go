@@ -44,7 +44,7 @@ func TestThreeFailuresInARowAreAProblem(t *testing.T) {
 	}
 	w.attempt(refused)
 	assert.Equal(t, Report{Problems: []cluster.HealthProblem{{
-		Kind: cluster.ProblemConnection, Nodes: []string{"n0"}, Text: "n0: new clients can't connect to its client port n0:11207: refused",
+		Kind: cluster.ProblemConnection, Nodes: []string{"n0"}, Text: "n0: new clients can't connect to its client port: refused",
 	}}}, w.report(w.now))
 	assert.Equal(t, shortInterval, w.attempt(result{}))
 	assert.Zero(t, w.report(w.now))
@@ -85,10 +85,28 @@ func TestANodeThatIsDownIsNotTriedUntilItReturns(t *testing.T) {
 
 func TestAnExpiryIsAnnouncedTwoWeeksAhead(t *testing.T) {
 	w := newWatched(enginePort)
-	w.attempt(result{first: certificate{"issuer", w.now.Add(15 * 24 * time.Hour)}})
-	assert.Zero(t, w.report(w.now))
+	w.attempt(result{first: certificate{"issuer", w.now.Add(15 * 24 * time.Hour), "f"}})
+	assert.Empty(t, w.report(w.now).Warnings)
 	warnings := w.report(w.now.Add(25 * time.Hour)).Warnings
 	require.Len(t, warnings, 1)
 	assert.Equal(t, cluster.WarningCertificate, warnings[0].Kind)
 	assert.Contains(t, warnings[0].Text, `the certificate of "issuer" expires at 2001-09-24`)
+}
+
+func TestAProblemThatARestartHasCausedShowsSoon(t *testing.T) {
+	w := newWatched(enginePort)
+	w.attempt(result{})
+	w.due(map[Port]bool{w.port: false}, w.now)
+	assert.Equal(t, 2*shortInterval, w.attempt(refused)+w.attempt(refused)+w.attempt(refused))
+	assert.Len(t, w.report(w.now).Problems, 1)
+}
+
+func TestTheManagementPortRepeatsNoWarningOfAnEngine(t *testing.T) {
+	m, now, management := machine{}, time.Unix(1e9, 0), Port{Addr: "m0:18091", IsManagement: true}
+	for _, port := range m.due(map[Port]bool{enginePort: true, management: true}, now) {
+		m.handleResult(port, result{first: certificate{"root", now.Add(time.Hour), "shared"}}, now)
+	}
+	assert.Len(t, m.report(now).Warnings, 1)
+	m.handleResult(management, result{first: certificate{"control", now.Add(time.Hour), "own"}}, now)
+	assert.Len(t, m.report(now).Warnings, 2)
 }

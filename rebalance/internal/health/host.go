@@ -32,6 +32,17 @@ type Machine struct {
 	HasUsers, LacksUsers bool
 	// Stop has its deadline by the manager's clock.
 	Stop handover.Stop
+	// expiring is as in [Report], or nil if that list is empty. It is a pointer so that Machine
+	// values are comparable.
+	expiring *[]cluster.CertificateExpiry
+}
+
+// Expiring returns the certificates on the machine that expire within two weeks.
+func (m Machine) Expiring() []cluster.CertificateExpiry {
+	if m.expiring == nil {
+		return nil
+	}
+	return *m.expiring
 }
 
 // Report is what an agent says about its machine.
@@ -39,6 +50,9 @@ type Report struct {
 	hoststat.Report
 	// Stop marks the node as stopping.
 	Stop handover.Stop `json:"stop,omitzero"`
+	// Expiring lists the machine's certificates that expire within two weeks. Agents before 1.3
+	// don't report it.
+	Expiring []cluster.CertificateExpiry `json:"expiring,omitempty"`
 }
 
 // reading is an agent's report, with the times at which it was requested and received.

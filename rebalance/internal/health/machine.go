@@ -378,6 +378,9 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
 	n.Machine.FewFiles = r.hasFewFiles()
 	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers
+	if len(r.Expiring) > 0 {
+		n.Machine.expiring = &r.Expiring
+	}
 	if r.Stop.ID != "" {
 		n.Machine.Stop = r.Stop
 		n.Machine.Stop.Deadline = r.asked.Add(r.Stop.Deadline.Sub(r.Time))

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -22,6 +24,8 @@ import (
 var (
 	clientProblemDesc = newDesc("shearpin_client_problem",
 		"1 while new clients can't work, by kind: connection, certificate, management, traffic.", "node", "kind")
+	portExpiryDesc = newDesc("shearpin_port_certificate_expiry_timestamp_seconds",
+		"When the first certificate expires in the chain that a port presents to clients.", "node", "addr")
 	unpersistedDesc = newDesc("shearpin_bucket_unpersisted_age_seconds",
 		"How long the oldest change has waited for the node's disk.", "bucket", "node")
 )
@@ -41,6 +45,30 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 		}
 	}
 	return problems
+}
+
+// connectionWarnings returns the warnings about the ports for clients, and about the certificates
+// that agents report. A certificate that a port presents only gets the warning about that port, and
+// a certificate that several settings of an agent depend on only gets one warning for that agent.
+func (in *Inspector) connectionWarnings(members []cluster.Member) []cluster.NodeWarning {
+	ports := in.ClientCheck()
+	warnings, onPorts := slices.Clone(ports.Warnings), map[string]bool{}
+	for _, e := range ports.Expiries {
+		onPorts[e.Fingerprint] = true
+	}
+	for _, member := range members {
+		node, isCovered := in.Health.Node(member.Name), maps.Clone(onPorts)
+		for _, e := range node.Machine.Expiring() {
+			if node.State == cluster.NodeUp && !isCovered[e.Fingerprint] {
+				isCovered[e.Fingerprint] = true
+				warnings = append(warnings, cluster.NodeWarning{
+					Node: member.Name, Kind: cluster.WarningCertificate, Fingerprint: e.Fingerprint,
+					Text: printable.Line(fmt.Sprintf("its agent's %s %s", e.Key, e.Describe(time.Now()))),
+				})
+			}
+		}
+	}
+	return warnings
 }
 
 // adviceForClients returns one cure for each kind of problem.
@@ -100,6 +128,9 @@ func (in *Inspector) collectClients(out chan<- prometheus.Metric, docs []store.B
 	}
 	for s := range problems {
 		gauge(out, clientProblemDesc, 1, s.node, s.kind)
+	}
+	for port, e := range in.ClientCheck().Expiries {
+		gauge(out, portExpiryDesc, float64(e.At.Unix()), port.Node, port.Addr)
 	}
 	for _, doc := range docs {
 		for _, node := range doc.Servers {

@@ -145,7 +145,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))
 		}
 	}
-	status.ClientProblems, status.Warnings = in.clientProblems(docs), append(status.Warnings, in.ClientCheck().Warnings...)
+	status.ClientProblems, status.Warnings = in.clientProblems(docs), append(status.Warnings, in.connectionWarnings(status.Members)...)
 	status.Advice = slices.Concat(adviceForStalledDisks(status, docs), status.Advice, adviceForClients(status.ClientProblems))
 	in.Forecaster.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.ForecastTimeout)

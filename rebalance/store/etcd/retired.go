@@ -29,6 +29,8 @@ type Profile struct {
 	// URLs are the URLs of those managers, if they are known. They tell on which machine a manager
 	// is missing, so that this machine can still get permission to stop. Since 1.2.
 	URLs []string
+	// Expiring becomes [Standby].Expiring. Since 1.3.
+	Expiring string
 }
 
 // ErrRetired means that another manager has listed this one in [Profile].Retired.

@@ -68,7 +68,7 @@ type announcement struct {
 // Until this succeeds, the leader reports the standby as missing.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
-	standby.ID, standby.Settings = profile.ID, profile.Settings
+	standby.ID, standby.Settings, standby.Expiring = profile.ID, profile.Settings, profile.Expiring
 	if !strings.HasPrefix(a.key, w.Prefix+under) {
 		w.withdraw(ctx)
 	}

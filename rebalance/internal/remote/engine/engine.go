@@ -54,7 +54,7 @@ type Options struct {
 	// Dial opens the connections for requests.
 	Dial engineconn.Dial
 	// AddProblems adds the agent's own problems to a report about the host. It may be nil.
-	AddProblems func(context.Context, *hoststat.Report)
+	AddProblems func(context.Context, *health.Report)
 	// IdleSince lets health checks skip idle buckets. It may be nil.
 	IdleSince health.IdleSince
 	// Frozen is how long the engine may send nothing during a request before it counts as frozen.

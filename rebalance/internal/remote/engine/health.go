@@ -255,7 +255,7 @@ func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, er
 func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, error) {
 	report := health.Report{Report: e.Meter.Report(), Stop: e.Stops.Mark()}
 	if e.AddProblems != nil {
-		e.AddProblems(ctx, &report.Report)
+		e.AddProblems(ctx, &report)
 	}
 	return report, nil
 }

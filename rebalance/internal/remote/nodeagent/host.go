@@ -26,9 +26,11 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -67,8 +69,9 @@ type Options struct {
 	Metrics prometheus.Registerer
 	// ActorSystem is as in [actors.Options].
 	ActorSystem *actor.ActorSystem
-	// LocalTLS, EngineFolder, SetUsers and AfterAdmission are as in cluster.AgentConfig.
+	// LocalTLS, EngineFolder, SetUsers, AfterAdmission and Expiries are as in cluster.AgentConfig.
 	LocalTLS       string
+	Expiries       func() []cluster.CertificateExpiry
 	EngineFolder   string
 	SetUsers       func(ctx context.Context, passwords, privileges []byte) error
 	AfterAdmission func(ctx context.Context, bucket string)
@@ -203,7 +206,14 @@ func (h *Host) hasLeader() bool {
 
 // addProblems adds the agent's own problems to a report. It also triggers lookups of all node
 // names, so that their addresses are known when a failover needs new replications.
-func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
+func (h *Host) addProblems(ctx context.Context, report *health.Report) {
+	if h.Expiries != nil {
+		for _, e := range h.Expiries() {
+			if e.IsNear(report.Time) {
+				report.Expiring = append(report.Expiring, e)
+			}
+		}
+	}
 	if h.Dialer != nil {
 		report.Lookups = h.Dialer.Check(ctx, h.nodes.all()...)
 	}

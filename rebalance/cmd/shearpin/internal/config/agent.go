@@ -23,8 +23,8 @@ type Agent struct {
 	at map[string]*token.Position `yaml:"-"`
 	// invalid means that the file itself has errors.
 	invalid bool `yaml:"-"`
-	// allowsMissingEngine is set by [Agent.AllowMissingEngine].
-	allowsMissingEngine bool `yaml:"-"`
+	// allowsEngineProblems is set by [Agent.AllowEngineProblems].
+	allowsEngineProblems bool `yaml:"-"`
 
 	// Node is the name of the agent's node, and Engine the address of its KV service.
 	Node   string `yaml:"node"`

@@ -3,85 +3,92 @@ package config
 import (
 	"crypto/x509"
 	"encoding/pem"
-	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/certchain"
 )
 
-// Expiry is the expiry date of a certificate that the configuration refers to.
-type Expiry struct {
-	Key string
-	At  time.Time
-}
-
-// expiryWarning is how long before its expiry a certificate causes a warning.
-const expiryWarning = 14 * 24 * time.Hour
-
-// Warning is empty unless the certificate has expired, or soon will.
-func (e Expiry) Warning() string {
-	switch left := time.Until(e.At); {
-	case left < 0:
-		return fmt.Sprintf("has expired on %s", e.At.Format(time.DateOnly))
-	case left < expiryWarning:
-		return fmt.Sprintf("expires on %s", e.At.Format(time.DateOnly))
-	}
-	return ""
-}
-
-// Expiries returns the expiry dates of all certificates that the configuration names, including CA
-// certificates. It skips files that can't be read.
-func (c *Config) Expiries() (all []Expiry) {
-	add := func(section, authorities, own string) {
-		var last time.Time // an authority that is being replaced stays in the file for a while
-		for _, authority := range c.certificates(authorities) {
-			if authority.NotAfter.After(last) {
-				last = authority.NotAfter
-			}
-		}
-		if !last.IsZero() {
-			all = append(all, Expiry{section + ".ca", last})
-		}
-		all = append(all, c.leafExpiry(section+".certificate", own)...)
-	}
+// Expiries returns when the chains expire that the configuration names. It skips files that can't
+// be read.
+func (c *Config) Expiries() (all []cluster.CertificateExpiry) {
 	if t := c.TLS; t != nil {
-		add("tls", t.CA, t.Certificate)
+		all = append(all, c.sectionExpiries("tls", t.CA, t.Certificate)...)
 	}
 	if t := c.PeerTLS; t != nil {
-		add("peer_tls", t.CA, t.Certificate)
+		all = append(all, c.sectionExpiries("peer_tls", t.CA, t.Certificate)...)
 	}
 	if e := c.Etcd; e != nil {
-		add("etcd", e.CA, e.Certificate)
+		all = append(all, c.sectionExpiries("etcd", e.CA, e.Certificate)...)
 	}
 	if t := c.Control.TLS; t != nil {
-		add("control.tls", "", t.Certificate)
+		all = append(all, c.chainExpiry("control.tls.certificate", t.Certificate, c.knownCAs())...)
 	}
-	if !c.Management.Disabled {
-		add("management", "", c.Management.Certificate)
+	if !c.Management.Disabled && c.Management.Certificate != "" {
+		all = append(all, c.chainExpiry("management.certificate", c.Management.Certificate, c.knownCAs())...)
 	}
 	return all
 }
 
 // Expiries is [Config.Expiries] for an agent's file.
-func (a *Agent) Expiries() []Expiry {
-	all := a.commonConfig().Expiries()
-	if a.Daemon != nil {
-		all = append(all, a.commonConfig().leafExpiry("daemon.certificate", a.Daemon.Certificate)...)
+func (a *Agent) Expiries() []cluster.CertificateExpiry {
+	c := a.commonConfig()
+	all := c.Expiries()
+	if a.Daemon != nil && a.TLS != nil {
+		all = append(all, c.chainExpiry("daemon.certificate", a.Daemon.Certificate, c.certificates(a.TLS.CA))...)
 	}
 	if t := a.Monitoring.TLS; t != nil {
-		all = append(all, a.commonConfig().leafExpiry("monitoring.tls.certificate", t.Certificate)...)
+		all = append(all, c.chainExpiry("monitoring.tls.certificate", t.Certificate, c.knownCAs())...)
 	}
 	return all
 }
 
-// leafExpiry returns the expiry of the first certificate in a file, or nothing if there is none.
-func (c *Config) leafExpiry(key, file string) []Expiry {
-	if chain := c.certificates(file); len(chain) > 0 {
-		return []Expiry{{key, chain[0].NotAfter}}
+// sectionExpiries returns the expiries of a section that has the keys ca and certificate.
+//
+// A file of CAs only counts as expired once all of its CAs have, because a CA that has been
+// replaced may stay in the file. An older CA that is still in use shows in the chains that depend
+// on it.
+func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster.CertificateExpiry) {
+	trusted := c.certificates(caFile)
+	if len(trusted) > 0 {
+		all = append(all, ExpiryOf(section+".ca", [][]*x509.Certificate{{slices.MaxFunc(trusted, certchain.ByExpiry)}}))
 	}
-	return nil
+	return append(all, c.chainExpiry(section+".certificate", ownFile, trusted)...)
+}
+
+// knownCAs returns the CAs of tls and peer_tls. They stand in for the CAs of browsers, SDKs and
+// Prometheus, which the configuration doesn't name.
+func (c *Config) knownCAs() (all []*x509.Certificate) {
+	if c.TLS != nil {
+		all = c.certificates(c.TLS.CA)
+	}
+	if c.PeerTLS != nil && (c.TLS == nil || c.PeerTLS.CA != c.TLS.CA) {
+		all = append(all, c.certificates(c.PeerTLS.CA)...)
+	}
+	return all
+}
+
+// chainExpiry returns the expiry of the chain in a file, or nothing if the file has no certificate.
+func (c *Config) chainExpiry(key, file string, trusted []*x509.Certificate) []cluster.CertificateExpiry {
+	presented := c.certificates(file)
+	if len(presented) == 0 {
+		return nil
+	}
+	return []cluster.CertificateExpiry{ExpiryOf(key, certchain.Build(presented, trusted))}
+}
+
+// ExpiryOf returns when a certificate can no longer be verified by any of its chains.
+func ExpiryOf(key string, chains [][]*x509.Certificate) cluster.CertificateExpiry {
+	first := certchain.FirstToExpire(chains)
+	e := cluster.CertificateExpiry{Key: key, At: first.NotAfter, Fingerprint: certchain.Fingerprint(first)}
+	if first != chains[0][0] {
+		e.CA = certchain.Name(first.Subject)
+	}
+	return e
 }
 
 // certificates returns the certificates in a PEM file. [Config.CheckFiles] reports
@@ -106,10 +113,10 @@ func (c *Config) certificates(name string) (all []*x509.Certificate) {
 	return all
 }
 
-func (ck *checker) expiries(all []Expiry) {
+func (ck *checker) expiries(all []cluster.CertificateExpiry) {
 	for _, e := range all {
-		if warning := e.Warning(); warning != "" {
-			ck.warnf(e.Key, "%s", warning)
+		if now := time.Now(); e.IsNear(now) {
+			ck.warnf(e.Key, "%s", e.Describe(now))
 		}
 	}
 }
@@ -123,10 +130,10 @@ func (ck *checker) hostNames(name string) {
 }
 
 // ExpiryMetric is a [prometheus.Collector] for the certificates of a manager or an agent.
-type ExpiryMetric func() []Expiry
+type ExpiryMetric func() []cluster.CertificateExpiry
 
 var expiryMetric = prometheus.NewDesc("shearpin_certificate_expiry_timestamp_seconds",
-	"When the certificate under a key of the configuration expires.", []string{"key"}, nil)
+	"When the first certificate expires in the chain under a key of the configuration.", []string{"key"}, nil)
 
 // Describe implements [prometheus.Collector].
 func (ExpiryMetric) Describe(to chan<- *prometheus.Desc) { to <- expiryMetric }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
@@ -86,20 +87,45 @@ func (a *Agent) checkDaemonFiles(ck *checker) {
 	if warning := c.ConnectionsWarning(); warning != "" {
 		ck.warnf("daemon.settings_file", "%s", warning)
 	}
+	a.checkEnginePEM(ck, c)
 	if c.MayBeInOtherContainer() {
 		return
 	}
-	if err := c.Check(context.Background()); a.allowsMissingEngine && errors.Is(err, fs.ErrNotExist) {
+	if err := c.Check(context.Background()); a.allowsEngineProblems && errors.Is(err, fs.ErrNotExist) {
 		ck.warnf("daemon.command", "%v. That is fine if the engine runs in another container", err)
 	} else {
 		ck.noError("daemon.command", err)
 	}
 }
 
-// AllowMissingEngine makes [Agent.CheckFiles] only warn if the engine isn't installed. An agent
-// doesn't run the engine's program, and before the engine's first start, it can't always tell that
-// the engine has a container of its own.
-func (a *Agent) AllowMissingEngine() { a.allowsMissingEngine = true }
+// checkEnginePEM checks that a real engine can parse its files for TLS. It leaves files that can't
+// be read to the other checks.
+func (a *Agent) checkEnginePEM(ck *checker, c *daemon.Config) {
+	if c.Command == daemon.Embedded || c.Certificate == "" {
+		return
+	}
+	report := ck.errorf
+	if a.allowsEngineProblems {
+		report = ck.warnf
+	}
+	for field, path := range map[string]string{"tls.ca": c.CA, "daemon.certificate": c.Certificate, "daemon.key": c.Key} {
+		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+			continue
+		}
+		if text, err := textfile.Bytes(path, maxCertificate); err == nil {
+			if err := daemon.CheckPEM(text, field == "daemon.key"); err != nil {
+				report(field, "the engine can't parse %s: %v", path, err)
+			}
+		}
+	}
+}
+
+// AllowEngineProblems makes [Agent.CheckFiles] only warn of two problems that needn't keep an agent
+// from starting. The first is an engine that isn't installed: an agent doesn't run the engine's
+// program, and before the engine's first start, it can't always tell that the engine has a
+// container of its own. The second is a certificate file that the engine can't parse: a running
+// engine keeps its former certificate.
+func (a *Agent) AllowEngineProblems() { a.allowsEngineProblems = true }
 
 // DaemonConfig turns the section into a daemon.Config. It reads the passwords and the settings.
 func (a *Agent) DaemonConfig() (*daemon.Config, error) {

@@ -57,6 +57,7 @@ func (c *Console) Status(whole client.Status) {
 			}
 		}
 	})
+	c.findings(trouble.ClientProblems(s.ClientProblems))
 	c.Down(s)
 	c.findings(trouble.AutoFailoverActivity(s))
 	c.findings(trouble.Managers(managers))
@@ -64,7 +65,6 @@ func (c *Console) Status(whole client.Status) {
 		c.Step(a.String())
 	}
 	c.Nodes(s.Members, s.Nodes)
-	c.findings(trouble.ClientProblems(s.ClientProblems))
 	c.findings(trouble.Warnings(s.Warnings))
 	c.findings(trouble.Contested(s.Contested))
 	c.findings(trouble.UsersBehind(s.UsersBehind))

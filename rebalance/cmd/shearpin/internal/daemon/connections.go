@@ -26,8 +26,8 @@ const minSystemConnections = 100
 //
 // The daemon gives clients the difference between the two settings, as an unsigned number. With the
 // default for system_connections, a max_connections of 5,000 would leave clients no connection, and
-// a lower one would wrap around to no limit at all. So clients get at least half of max_connections.
-// If the other half is too little for the system ports, the total is raised.
+// a lower one would wrap around to no limit at all. So clients get at least half of
+// max_connections. If the other half is too little for the system ports, the total is raised.
 func shareConnections(settings object) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return

@@ -63,7 +63,7 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	file, configuration := m.configuration.snapshot()
 	configuration.Differences = file.Compare(status.Members, status.Buckets)
 	configuration.Missing = m.missingBuckets(file, status.Buckets)
-	configuration.Expiring = m.expiryWarnings()
+	m.addExpiring(&configuration)
 	if m.isCreating() {
 		configuration.Differences = slices.DeleteFunc(configuration.Differences, missingBucket)
 	}

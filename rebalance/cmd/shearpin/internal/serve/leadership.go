@@ -99,6 +99,7 @@ func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 		timing.Sleep(ctx, openFailureDelay)
 		return errors.Join(err, etcdStore.Close())
 	}
+	m.background.Go(func() { m.watchEtcdCertificates(o) })
 	return nil
 }
 

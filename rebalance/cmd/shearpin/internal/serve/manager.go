@@ -17,6 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -54,6 +56,11 @@ type Manager struct {
 	files    ownFiles
 	// lostButAnswering is as in client.Managers, or nil.
 	lostButAnswering atomic.Pointer[[]rebalance.Node]
+	// standbyCertificates lists the standbys' chains that expire soon, and etcdCertificates all the
+	// chains that etcd's members present. Both are nil unless this manager is the leader and its
+	// store is in etcd.
+	standbyCertificates atomic.Pointer[[]client.ManagerCertificate]
+	etcdCertificates    atomic.Pointer[[]cluster.CertificateExpiry]
 
 	// throttling is held while a request edits the throttle.
 	throttling sync.Mutex

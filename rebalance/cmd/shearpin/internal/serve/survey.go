@@ -3,7 +3,6 @@ package serve
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
@@ -83,6 +83,7 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 		if retired, err := etcdStore.RetiredManagers(ctx); err == nil {
 			running := roster{leader: m.profile(), leaderURL: now.Leader.URL, listed: file.Managers, waiting: waiting, retired: retired}
 			now.Standbys, now.Strays = running.classify()
+			m.standbyCertificates.Store(new(expiringOf(waiting)))
 		}
 	}
 	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
@@ -161,12 +162,12 @@ func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 type ownFiles struct {
 	mu       sync.Mutex
 	read     time.Time
-	expiries []config.Expiry
+	expiries []cluster.CertificateExpiry
 	unfit    error
 	profile  etcd.Profile
 }
 
-func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
+func (m *Manager) checkOwnFiles() ([]cluster.CertificateExpiry, error) {
 	f := &m.files
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -181,12 +182,13 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	}
 	f.profile = file.Profile()
 	f.profile.Settings = m.config.SharedSettings(file, callers)
+	f.profile.Expiring = encodeExpiring(f.expiries, f.read)
 	_, f.unfit = file.Cluster(slog.New(slog.DiscardHandler))
 	for _, e := range f.expiries {
 		// A leader needs the peer_tls and tls certificates to reach agents and engines.
 		if needed := strings.HasPrefix(e.Key, "peer_tls.") ||
 			strings.HasPrefix(e.Key, "tls."); needed && f.unfit == nil && f.read.After(e.At) {
-			f.unfit = errors.New(e.Key + " " + e.Warning())
+			f.unfit = errors.New(e.Key + " " + e.Describe(f.read))
 		}
 	}
 	return f.expiries, f.unfit
@@ -204,19 +206,4 @@ func (m *Manager) profile() etcd.Profile {
 	m.files.mu.Lock()
 	defer m.files.mu.Unlock()
 	return m.files.profile
-}
-
-func (m *Manager) expiries() []config.Expiry {
-	expiries, _ := m.checkOwnFiles()
-	return expiries
-}
-
-// expiryWarnings returns a warning for each certificate that has expired, or soon will.
-func (m *Manager) expiryWarnings() (warnings []string) {
-	for _, e := range m.expiries() {
-		if warning := e.Warning(); warning != "" {
-			warnings = append(warnings, fmt.Sprintf("%s %s", e.Key, warning))
-		}
-	}
-	return warnings
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -48,13 +49,18 @@ func Warnings(all []cluster.NodeWarning) []Finding {
 	return each(Warning, advice.Once(names, lines))
 }
 
-// ClientProblems returns findings that say why new clients can't work.
+// ClientProblems returns findings that say why new clients can't work. Problems that differ only in
+// their node are merged into one finding.
 func ClientProblems(problems []cluster.HealthProblem) []Finding {
-	lines := make([]string, len(problems))
-	for i, p := range problems {
-		lines[i] = p.Text
+	var names, onEngines, others []string
+	for _, p := range problems {
+		if len(p.Nodes) == 1 && !p.IsManagement {
+			names, onEngines = append(names, p.Nodes[0]), append(onEngines, p.Text)
+		} else {
+			others = append(others, p.Text)
+		}
 	}
-	return each(Critical, lines)
+	return each(Critical, append(advice.Once(names, onEngines), others...))
 }
 
 // Contested returns findings that explain why the manager leaves the contested members unchanged.
@@ -211,9 +217,7 @@ func Configuration(s client.Status) (found []Finding) {
 	if len(config.Errors) > 0 {
 		found = append(found, Finding{Level: Warning, Text: config.File + " has changes that were not applied:", Details: config.Errors})
 	}
-	for _, warning := range config.Expiring {
-		found = append(found, findingf(Warning, "%s: %s", config.File, warning))
-	}
+	found = append(found, certificates(s, time.Now())...)
 	if len(config.Restart) > 0 {
 		found = append(found, findingf(Note, "%s: changed, but needs a restart: %s", config.File, strings.Join(config.Restart, ", ")))
 	}

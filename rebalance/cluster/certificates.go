@@ -1,0 +1,35 @@
+package cluster
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/certchain"
+)
+
+// CertificateExpiry says when a chain of certificates stops being valid. Since 1.3.
+type CertificateExpiry struct {
+	// Key is the setting that names the chain, such as peer_tls.certificate.
+	Key string `json:"key"`
+	// At is when the first certificate in the chain expires.
+	At time.Time `json:"at"`
+	// CA is the name of that certificate if it is one of the issuers. It is empty for the leaf.
+	CA string `json:"ca,omitempty"`
+	// Fingerprint is the SHA-256 hash of that certificate, in hexadecimal.
+	Fingerprint string `json:"fingerprint"`
+}
+
+// IsNear reports whether the chain has expired by now, or will within two weeks.
+func (e CertificateExpiry) IsNear(now time.Time) bool { return e.At.Sub(now) < certchain.Notice }
+
+// Describe returns the rest of a sentence that begins with Key, such as "expires on 2030-01-02".
+func (e CertificateExpiry) Describe(now time.Time) string {
+	text := "expires on " + e.At.UTC().Format(time.DateOnly)
+	if now.After(e.At) {
+		text = "has expired on " + e.At.UTC().Format(time.DateOnly)
+	}
+	if e.CA != "" {
+		text = fmt.Sprintf("depends on the CA %q, which %s", e.CA, text)
+	}
+	return text
+}

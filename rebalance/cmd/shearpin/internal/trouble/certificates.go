@@ -1,0 +1,51 @@
+package trouble
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// certificates warns of the managers' certificates that have expired, or soon will. Each
+// certificate is only mentioned once, although several settings and machines may depend on it. So
+// the result leaves out the certificates that [Warnings] covers.
+func certificates(s client.Status, now time.Time) (found []Finding) {
+	config := s.Configuration
+	if len(config.Certificates) == 0 { // a manager before 1.3 only reports texts
+		for _, warning := range config.Expiring {
+			found = append(found, findingf(Warning, "%s: %s", config.File, warning))
+		}
+		return found
+	}
+	// firstKey has the key under which a certificate is mentioned, by its fingerprint. The key is
+	// empty for a certificate that a node's warning mentions.
+	firstKey := map[string]string{}
+	for _, w := range s.Warnings {
+		firstKey[w.Fingerprint] = ""
+	}
+	var facts []string
+	managers := map[string][]string{}
+	for _, c := range config.Certificates {
+		if key, isKnown := firstKey[c.Fingerprint]; isKnown && key != c.Key {
+			continue
+		}
+		firstKey[c.Fingerprint] = c.Key
+		fact := c.Key + " " + c.Describe(now)
+		if !slices.Contains(facts, fact) {
+			facts = append(facts, fact)
+		}
+		if c.Manager != "" {
+			managers[fact] = append(managers[fact], c.Manager)
+		}
+	}
+	for _, fact := range facts {
+		where := config.File
+		if names := managers[fact]; len(names) > 0 {
+			where += " of " + advice.And(slices.Sorted(slices.Values(names)))
+		}
+		found = append(found, findingf(Warning, "%s: %s", where, fact))
+	}
+	return found
+}
