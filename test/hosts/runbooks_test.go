@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"crypto/tls"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
 )
 
 // runbooks returns the commands of each runbook for a cluster that init made, by its heading.
@@ -123,6 +126,33 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 		}
 		c.awaitStatus("the store is unavailable")
 	})
+	c.runbook("Collections in conflict", "", c.giveOneIDTwoNames)
+}
+
+// giveOneIDTwoNames does what two programs might do while no manager runs. Each of them reaches one
+// node, and creates a collection there under the same ID.
+func (c *busyCluster) giveOneIDTwoNames() {
+	for _, h := range c.hosts {
+		h.run("systemctl stop shearpin")
+	}
+	login := kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(c.read("cluster/n0/password"))}
+	for i, name := range []string{"carts", "items"} {
+		engine, err := kv.Connect(c.t.Context(), kv.Endpoint{
+			Addr: c.hosts[i].address() + ":11206", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()},
+		}, "orders")
+		require.NoError(c.t, err)
+		current, err := engine.Manifest(c.t.Context())
+		require.NoError(c.t, err)
+		text := fmt.Appendf(nil,
+			`{"uid":"%x","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},{"name":%q,"uid":"8"}]}]}`,
+			current.UID+1, name)
+		require.NoError(c.t, engine.SetManifest(c.t.Context(), kv.Manifest{Text: text}))
+		require.NoError(c.t, engine.Close())
+	}
+	for _, h := range c.hosts {
+		h.run("systemctl start shearpin")
+	}
+	c.awaitStatus("the ID 8 belongs to _default.carts on n0, but to _default.items on n1")
 }
 
 func TestRunbooksThatChangeTheMachines(t *testing.T) {

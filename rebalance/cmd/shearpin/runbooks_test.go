@@ -85,6 +85,8 @@ var troubles = map[string]func(rc *runbookCluster){
 		rc.own = []string{"node=" + active.name, fmt.Sprint("vbuckets=", vb)}
 	},
 
+	"Collections in conflict": giveOneIDTwoNames,
+
 	"A lost manager": func(rc *runbookCluster) { rc.manager.end(syscall.SIGKILL) },
 	lostStoreFile: func(rc *runbookCluster) {
 		rc.require("shearpin store backup shearpin.backup", "")
@@ -153,6 +155,33 @@ func fillDisk(rc *runbookCluster) {
 	rc.awaitStatus(func(status rebalance.Status) bool {
 		return slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
 			return n.Node == full.name && n.Problem == rebalance.NodeFull
+		})
+	})
+}
+
+// giveOneIDTwoNames does what two programs might do while no manager runs. Each of them reaches
+// one node, creates a collection there under the same ID, and writes a document to it.
+func giveOneIDTwoNames(rc *runbookCluster) {
+	var chains vbmap.Map
+	rc.ask("/buckets/orders/map", &chains)
+	rc.manager.end(os.Interrupt)
+	for i, name := range []string{"carts", "items"} {
+		m := rc.machines[i]
+		engine, err := kv.Connect(rc.t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr}, "orders")
+		require.NoError(rc.t, err)
+		require.NoError(rc.t, engine.SetManifest(rc.t.Context(), kv.Manifest{Text: fmt.Appendf(nil,
+			`{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},{"name":%q,"uid":"8"}]}]}`, name)}))
+		require.NoError(rc.t, engine.Close())
+		key := name
+		for chains[vbmap.VBucketOf(key, len(chains))].Active() != m.name {
+			key += "x"
+		}
+		rc.require("shearpin set orders "+key+" value --collection _default."+name+" --node "+m.addr, "")
+	}
+	rc.startManager()
+	rc.awaitStatus(func(status rebalance.Status) bool {
+		return slices.ContainsFunc(status.Buckets[0].ProblemDetails, func(p rebalance.HealthProblem) bool {
+			return p.Kind == rebalance.ProblemCollections
 		})
 	})
 }

@@ -63,6 +63,9 @@
 // package verify says what counts as proof. A comparison that times out changes nothing. An
 // operator can always decide which copy is right: see [Finding.Chosen].
 //
+// A copy that is built while a finding is open is always compared afterwards, even if the finding
+// has ended by then, or another manager leads.
+//
 // While a finding is open, the right documents can still be lost in two ways:
 //
 //   - A protected copy disappears, and no good copy is left. [Finding.Without] then tells its
