@@ -273,7 +273,6 @@ func TestAdoptionKnowsWhoChoseTheTombstoneAgeOfACache(t *testing.T) {
 		t.Run(string(chosen), func(t *testing.T) {
 			rc := inCacheDrill(t, 1)
 			rc.run("buckets edit cache --tombstone-age %s", chosen)
-			rc.run("janitor") // waits until the map is published
 			rc.stopManager()
 			rc.onNodes("cache", func(node *kv.Client) {
 				require.NoError(t, node.SetParam(t.Context(), "ephemeral_metadata_purge_age", onEngine))

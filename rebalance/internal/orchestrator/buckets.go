@@ -209,6 +209,11 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	return c.applyEdit(ctx, doc, edit)
 }
 
+// editPublishTimeout is how long an edit waits until the nodes have the map that goes with it. If
+// the store is lost just after the edit, an adoption needs that map. A node that takes longer gets
+// the map later, and doesn't hold up the edit.
+const editPublishTimeout = 2 * time.Second
+
 // applyEdit stores an edit that has been checked, and sends it to the servers.
 func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
 	bucket := doc.Name
@@ -239,7 +244,9 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 		if err != nil {
 			return change, err
 		}
-		c.Buckets.Changed(bucket)
+		publishing, cancel := context.WithTimeout(ctx, editPublishTimeout)
+		c.Buckets.TryPublish(publishing, bucket, c.log.With("bucket", bucket))
+		cancel()
 	}
 	if change.Limits, err = c.editWarnings(ctx, doc, after, edit); err != nil {
 		return change, err
