@@ -1,111 +1,203 @@
-// Package insync tracks which copies of a bucket's vbuckets may have confirmed a durable write, and
-// which have every acknowledged change. From these facts it derives what a failover would lose. It
-// does no I/O: package repair feeds a [Tracker] with the nodes' answers, and stores the tracker's
-// record.
+// Package insync knows which copies of a bucket's vbuckets may lack acknowledged changes, and so
+// what a failover would lose. It does no I/O: package repair polls the nodes, passes their answers
+// to a [Tracker], and stores the tracker's record.
+//
+// # The problem
+//
+// When a node is lost, a failover makes replicas on other nodes active. That is only safe if those
+// replicas have the changes that clients were told had succeeded. But by then it is too late to
+// find out. The lost node can't be asked, and comparing the remaining copies proves nothing,
+// because all of them may have missed the same change.
+//
+// So the manager collects the evidence in advance. For each vbucket it keeps track of two things:
+// which copies are up to date, and which copies the active may have relied on when it acknowledged
+// a durable write. These facts are stored, because the manager may be lost together with the node.
 //
 // # Terms
 //
-// A vbucket's chain is its entry in the stored map: N slots, each empty or naming a node, the
-// active first. Its topology is what the active's engine was last given: one chain, or two during a
-// move. The engine acknowledges a durable write once a majority of each of these chains has
-// confirmed it. A majority is ⌊N/2⌋+1 copies, however many slots are empty.
+// An active acknowledges a write when it tells the client that the write has succeeded. A replica
+// confirms a durable write when it tells the active that it has the write. The active acknowledges
+// a plain write at once, and a durable write only when enough copies have confirmed it.
+//
+// A vbucket's chain is its entry in the stored map. It has N slots, each of which is empty or names
+// a node, and the first slot is the active's. The nodes that a chain names are its members. A
+// majority of a chain is ⌊N/2⌋+1 copies, however many slots are empty.
+//
+// A vbucket's topology is what the manager has last told the active's engine about the copies. It
+// is one chain, or two chains during a move. The engine acknowledges a durable write once a
+// majority of each of these chains has the write.
 //
 // The map and the topology are changed one after the other, and anything can fail in between. So
 // the map doesn't show which copies the engine counts towards a majority. This package calls those
 // copies voters, and tracks them by one rule:
 //
-//	A copy is a voter from the moment that a topology with its name may have been sent, until it is provably out of that topology and
-//	the other voters have all that it confirmed.
+//	A copy is a voter from the moment that a topology with its name may have been sent.
+//	It stays a voter until it is provably out of the topology, and the other voters have
+//	every write that it has confirmed.
 //
-// So a member of the chain is a voter unless it is excluded, that is, proved to be out of the
-// topology although the map still names it. A copy that has left the chain stays a voter until it
-// too is proved to be out of the topology.
+// So a member of the chain is a voter unless it is excluded. An excluded replica has been proved to
+// be out of the topology, although the map still names it. To reinstate such a replica is to make
+// it a voter again. Conversely, a copy that has left the chain is a departed voter until it too is
+// proved to be out of the topology.
 //
-// An incarnation is one lifetime of a bucket in an engine, and has an ID. An incarnation is
-// admitted once it has been told to admit clients. Before that it refuses writes, but serves reads,
-// deletes and touches, and lets documents expire.
+// A copy is in sync if it has every acknowledged change, except those of the last few seconds. A
+// copy that is not known to be in sync has a [Gap]. A copy has forgotten if it may even lack
+// durable writes that it has confirmed, for example because its engine has crashed.
 //
-// A copy is in sync if it has every acknowledged change, except those of the last few seconds.
-// These recent changes may include durable writes, so a failover needs both a surviving copy that
-// is in sync and enough surviving voters.
+// The survivors of a failover are the members of a chain that are not failed over. The changes of
+// the last few seconds may include durable writes. So it isn't enough that a survivor is in sync: a
+// failover also needs enough surviving voters.
+//
+// An incarnation is one lifetime of a bucket in an engine, from the moment that the engine loads
+// the bucket until the engine stops or unloads it. Each incarnation has an ID. An incarnation is
+// admitted once the manager has told it to let clients in. Before that it refuses writes, but it
+// serves reads, deletes and touches, and lets documents expire.
+//
+// A branch is an entry in a copy's failover log: a UUID, and the seqno at which that part of the
+// copy's history begins. An engine begins a new branch when a failover promotes a copy, and in each
+// active after a crash.
 //
 // # Why a failover loses no durable write
 //
-// Steps 1 to 4 maintain two invariants. First, an active needs ⌊N/2⌋+1 voters to acknowledge a
-// durable write. Second, every acknowledged durable write has reached either ⌊N/2⌋+1 voters, or
-// every voter that is in sync. The latter case arises when a voter leaves, or forgets writes that
-// it has confirmed.
+// The argument has nine steps. Steps 1 to 4 maintain two invariants:
 //
-//  1. A copy is a voter before it can confirm anything. Topologies only name members of a stored
-//     chain, and an excluded replica is reinstated in the store first: [Tracker.Reinstate], and
-//     [Tracker.BeforeMoves] for a rebalance. A move's new copies needn't be counted yet, because
-//     every write still needs a majority of the old chain.
-//  2. A copy that leaves its chain stays a voter. [Tracker.Rechained] records that
-//     before the map changes.
-//  3. A copy stops being a voter only by proof: an active that is in sync reports a topology
-//     without it, and after that the other voters reach the seqno that the active had. See
-//     [Tracker.prove]. During the failover of an active, [Tracker.Dismiss] relies on a silent
-//     replica's agent instead, which ends the replica's streams and knows how much it has
-//     confirmed.
-//  4. A move supplies that proof itself. It adds the new chain to the topology and waits until the
-//     new copies have all earlier writes. From then on every write has a majority in both chains,
-//     so the map may name either: [Tracker.Moved]. An aborted move never changes the map. A
-//     rebalance only begins once a repair has given each active the topology of its chain. If that
-//     chain has no majority, there are no later durable writes, so a move that keeps the active
-//     only waits once, and changes no topology first. So does a move that swaps a chain's only
-//     two copies, because a majority of either chain is both of them. A new active only gets its
-//     streams once the map names it, so until then no replica can confirm its writes. But one
-//     without replicas acknowledges writes alone. [TakenOver] reports those in its failover, and
-//     [poll.successorForgot] after its crash. A move may queue between its last wait and its
-//     takeover. Writes still need both chains meanwhile, in memory or on disk as their level
-//     demands. One that only its active had to persist reaches the new active's disk with its next
-//     flush, however long the move has queued. Until then it is in the memory of a majority, and
-//     on the old active's disk unless the move deletes that copy. In a handover, a vbucket that has
-//     had no durable write since it began only waits for the writes from before that, as long as
-//     the new copies' disks are seen to work.
-//  5. A voter may lose writes that it has confirmed, in a crash or a rollback.
-//     [Tracker.detectRestart] and [Tracker.MayRollBack] then set [Gap].Forgot until it has caught
-//     up. Every answer has the ID of its incarnation, and a new or unknown ID counts as a crash
-//     unless a clean stop is proved. Only a repair admits an incarnation, after comparing its
-//     copies and storing its ID. Until then the incarnation has no streams and takes no part in a
-//     move, so it can acknowledge no durable write that needs a replica. A repair's commands name
-//     the incarnation that they rely on, and so does the end of a failover's write block. A
-//     restarted active is compared by the content of its file at startup: see unadmitted.go. If it
-//     has both lost changes and made new ones, a replica replaces it under steps 6 to 8. So does
-//     one that has its whole file, but the possible loss is then reported. A copy whose files may
-//     have been put back counts as having forgotten until the others show that they have no more:
-//     see unchanged.go. An incarnation that refuses admission permanently has acknowledged nothing,
-//     so it may be ended as in a crash: see refused.go.
-//  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no
-//     survivor is in sync: [Tracker.Lacks]. Otherwise each write is on one of the survivors.
-//  7. The survivors' streams from the old active end before their copies are compared, so it can't
-//     acknowledge another write. The new active has all that the other survivors have, or else the
-//     vbucket is left alone. Package repair does both, in Failover and DecideFailover.
-//  8. The new active inherits writes that it has prepared but never seen committed. It commits
-//     them, unless its topology loses the majority first. [Tracker.Endangered] refuses such a
-//     failover, and [Tracker.NextTopology] never excludes a replica that a majority needs. If
-//     such a replica refuses admission, the new active starts without it: [WithoutRefusing].
-//  9. All this outlives the manager, because each of these facts is stored before the step that
-//     depends on it. A failed write is repeated before any further step. An older release doesn't
-//     record departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until
-//     step 3 has ruled them out.
+//   - An active needs ⌊N/2⌋+1 voters to acknowledge a durable write.
+//   - Every acknowledged durable write has reached either ⌊N/2⌋+1 voters, or every voter that is in
+//     sync. The second case arises when a voter leaves, or forgets writes that it has confirmed.
 //
-// An operator's promotion needs no step in this argument: it makes all other copies dead before it
-// changes the chain, and the operator accepts losing their data.
+// Step 5 deals with voters that forget. Steps 6 to 8 are the failover itself, and step 9 covers the
+// loss of the manager.
 //
-// The argument makes three assumptions. Only the manager sets topologies, and admits clients after
-// a restart. Once a node is prepared for a new epoch, no command of an earlier epoch takes effect
-// there. And the store neither loses a write, nor applies one after reporting that it failed. The
-// argument doesn't cover a failover that is allowed to lose data. Nor does it cover an engine whose
-// files are replaced with older ones, unless the manager or a replica has seen a later seqno.
+// # Step 1: a copy is a voter before it can confirm anything
+//
+// A topology only names members of a stored chain. If a topology names an excluded replica, that
+// replica is reinstated in the store before the topology is sent. [Tracker.Reinstate] does that for
+// a repair, and [Tracker.BeforeMoves] for a rebalance.
+//
+// The new copies of a move needn't be counted as voters yet, because during the move every write
+// still needs a majority of the old chain.
+//
+// # Step 2: a copy that leaves its chain stays a voter
+//
+// [Tracker.Rechained] records the departure before the map changes.
+//
+// # Step 3: a copy stops being a voter only by proof
+//
+// The proof has two parts. First, an active that is in sync reports a topology without the copy.
+// After that, the other voters reach the seqno that the active had in that report, so they have
+// every write that the copy can have confirmed. See [Tracker.prove].
+//
+// While an active is being failed over, it can report nothing. If one of its replicas doesn't
+// answer either, [Tracker.Dismiss] relies on that replica's agent instead. The agent ends the
+// replica's streams, and knows how much the replica has confirmed.
+//
+// # Step 4: a move supplies that proof itself
+//
+// A rebalance only begins once a repair has given each active the topology of its chain. A move
+// then adds the new chain to the topology, and waits until the new copies have all earlier writes.
+// From then on, every write has a majority in both chains, so the map may name either chain.
+// [Tracker.Moved] records that the map names the new one. An aborted move never changes the map.
+//
+// Two kinds of move wait only once for their new copies, and don't change the topology first:
+//
+//   - A move that keeps the active, if the old chain has no majority. Such a chain acknowledges no
+//     durable write during the move.
+//   - A move that swaps the only two copies of a chain. A majority of either chain is both copies.
+//
+// A takeover makes the new active serve clients before the map names it. Its replicas only get
+// their streams once the map does, so until then no replica can confirm its writes. But a new
+// active whose chain has no replica slots acknowledges writes on its own. [TakenOver] reports the
+// possible loss of those writes if that node is failed over, and [poll.successorForgot] does so if
+// it crashes.
+//
+// A move may have to queue between its last wait and its takeover. Meanwhile, durable writes still
+// need both chains, in memory or on disk as their durability level demands. One level only requires
+// the active to persist the write. Such a write reaches the new active's disk with that node's next
+// flush, however long the move has queued. Until then the write is in the memory of a majority. It
+// is also on the old active's disk, unless the move deletes that copy.
+//
+// In a handover, a move may wait for less. If its vbucket has had no durable write since the
+// handover began, the move only waits for the writes from before that time. This only applies while
+// the disks of the new copies are seen to work.
+//
+// # Step 5: a voter that may have lost writes counts as having forgotten
+//
+// A voter may lose writes that it has confirmed, in a crash or in a rollback.
+// [Tracker.detectRestart] notices crashes, and [Tracker.MayRollBack] is called before a rollback.
+// In both cases the copy has [Gap].Forgot set until it has caught up.
+//
+// No restart goes unnoticed, because every answer from a node has the ID of its incarnation. A new
+// or unknown ID counts as a crash, unless the stop is proved to have been clean. Even after a clean
+// stop, the engine may have been given older files. If that is possible, its copies count as having
+// forgotten until the other copies show that they have no later changes: see unchanged.go.
+//
+// Only a repair admits an incarnation, and only after it has compared the incarnation's copies and
+// stored its ID. Until then the incarnation has no streams and takes no part in a move, so it can
+// acknowledge no durable write that needs a replica. A repair's commands name the incarnation that
+// they rely on, so they fail if the engine has restarted again. The same goes for the command with
+// which a failover lets clients write to a node again.
+//
+// A restarted active changes even before it is admitted, so it is compared by what its file
+// contained at startup: see unadmitted.go. If it has both lost changes and made new ones, a replica
+// replaces it, under the rules of steps 6 to 8. A replica that has everything from that file may
+// replace it even if step 6 isn't satisfied, but the possible loss is then reported.
+//
+// An incarnation that permanently refuses to be admitted has acknowledged nothing, so it may be
+// ended as if it had crashed: see refused.go.
+//
+// # Step 6: a failover needs enough voters, and a survivor that is in sync
+//
+// A failover is refused if the voters that are lost or have forgotten are a majority, or if no
+// survivor is in sync: see [Tracker.Lacks]. Otherwise, by the second invariant, each acknowledged
+// durable write is on one of the survivors.
+//
+// # Step 7: the new active has everything that the survivors have
+//
+// The survivors' streams from the old active end before their copies are compared, so the old
+// active can't acknowledge another durable write. The new active must have all that the other
+// survivors have, or else the vbucket is left alone. Package repair does both, in Failover and
+// DecideFailover.
+//
+// # Step 8: the new active commits the writes that it inherits
+//
+// The new active inherits the durable writes that it has received, but has never seen committed.
+// The old active may have acknowledged them. The new active commits them, unless its topology loses
+// the majority first.
+//
+// So [Tracker.Endangered] refuses a further failover that would take that majority away, and
+// [Tracker.NextTopology] never excludes a replica that a majority needs. If such a replica is on a
+// node that refuses admission, the new active starts without the replica: see [WithoutRefusing].
+//
+// # Step 9: the facts outlive the manager
+//
+// Each of these facts is stored before the action that depends on it. If a write to the store
+// fails, it is repeated before any further action.
+//
+// An older release doesn't record departures. So after such a release has managed the bucket,
+// [Tracker.CheckEpoch] assumes that there are unknown voters, until step 3 has ruled them out.
+//
+// # Assumptions and limits
+//
+// The argument makes three assumptions:
+//
+//   - Only the manager sets topologies, and only the manager admits clients after a restart.
+//   - Once a node is prepared for a new epoch, no command of an earlier epoch takes effect there.
+//   - The store neither loses a write, nor applies a write after reporting that it failed.
+//
+// The argument doesn't cover a failover that is allowed to lose data. Nor does it cover an engine
+// whose files are replaced with older ones, unless the manager or a replica has seen a later seqno.
+//
+// An operator's promotion of a copy needs no step in the argument. It makes all other copies dead
+// before it changes the chain, and the operator accepts the loss of their data.
 //
 // A copy of an ephemeral bucket is missing after any restart. Such a restart never counts as a
 // clean stop, and the copy counts as having forgotten everything until it has been rebuilt. Since
 // the copy can't lose only some of its changes, its worker may report all of them as persisted.
 //
-// An incarnation has no ID if its agent runs release 0.6, or did when the incarnation began. Such
-// an incarnation counts as unchanged while it admits clients, and as a new one at each poll that
-// finds it refusing them. Its copies are never classed as unadmitted.
+// An incarnation has no ID if its agent runs release 0.6, or ran that release when the incarnation
+// began. While such an incarnation admits clients, the tracker assumes that the engine hasn't
+// restarted. Each poll that finds it refusing clients counts as a new incarnation. The rules in
+// unadmitted.go don't apply to its copies.
 //
 // # What engines do
 //
@@ -117,28 +209,30 @@
 //     TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
 //   - An active's seqnos show whether it has had a durable write:
 //     TestOnlyDurableWritesMoveTheDurableSeqnos.
-//   - Only an active without replicas acknowledges alone:
+//   - Only an active without replicas acknowledges a durable write on its own:
 //     TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
 //     TestAnActiveWithoutATopologyRefusesDurableWrites and
 //     TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite.
 //   - An incarnation keeps the ID that it was given: TestEachIncarnationHasTheUUIDItWasCreatedWith.
-//   - An incarnation refuses writes until it is admitted, but still changes:
+//   - An incarnation refuses writes until it is admitted, but its copies still change:
 //     TestARestartedNodeReloadsItsActivesAndRefusesWrites, TestEveryCommandInEveryState and
 //     TestDocumentsExpireBeforeAdmission.
-//   - A warm-up that can't write rules out admission: TestABucketLoadedOnAFullDiskIsNeverAdmitted.
+//   - An incarnation that can't write to its disk during warm-up can never be admitted:
+//     TestABucketLoadedOnAFullDiskIsNeverAdmitted.
 //   - A crash gives each active a new branch, and a clean stop doesn't:
 //     TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch. Nor does a takeover:
 //     TestATakeoverAddsNoBranch.
 //   - A stop leaves nothing of an ephemeral bucket: TestAnEphemeralBucketIsEmptyAfterARestart.
-//   - The first checkpoint shows what an active had in its file:
-//     TestFirstCheckpointStartsAtLoadedSeqnoOfActive. If the copy was promoted inside a
-//     snapshot, it shows less, and the disk shows the rest until the next write:
-//     TestActiveLoadedMidSnapshotBranchesAtLastCompleteSnapshot.
-//   - New collections can displace that checkpoint. If the warm-up creates them, the newest branch
-//     shows what the file had: TestCollectionsCreatedAgainAtWarmupDisplaceTheFirstCheckpoint. If a
-//     later manifest does, the checkpoint has to be read first:
+//   - After a restart, an active's first checkpoint shows which seqno the copy had in its file:
+//     TestFirstCheckpointStartsAtLoadedSeqnoOfActive. If the copy was promoted in the middle of a
+//     snapshot, the checkpoint shows a lower seqno. The persisted seqno is then the right one,
+//     until the next write: TestActiveLoadedMidSnapshotBranchesAtLastCompleteSnapshot.
+//   - New collections can displace that first checkpoint. If the warm-up creates the collections,
+//     the newest branch shows which seqno the file had:
+//     TestCollectionsCreatedAgainAtWarmupDisplaceTheFirstCheckpoint. If a later manifest creates
+//     them, the checkpoint has to be read before that manifest is sent:
 //     TestAManifestAfterTheWarmupBeginsNoBranch.
-//   - A new active commits what it inherits while it has a majority:
+//   - A new active commits the writes that it inherits, as long as it has a majority:
 //     TestAPromotedCopyCommitsTheWritesThatItInherits and
 //     TestAnInheritedWriteIsLostIfTheTopologyLosesItsMajority.
 //   - The streams of an earlier epoch can be ended: TestReusingConnectionNameClosesOlderConnection
@@ -146,6 +240,7 @@
 //
 // # Plain writes
 //
-// No replica confirms a plain write, so the guarantee is weaker: a failover may lose those of the
-// last 5 s. gaps.go has the rules for being in sync, and lag.go the proof that a replica keeps up.
+// No replica confirms a plain write, so the guarantee is weaker: a failover may lose the plain
+// writes of the last 5 s. gaps.go has the rules for being in sync, and lag.go explains how a
+// replica proves that it keeps up.
 package insync

@@ -11,9 +11,13 @@ import (
 )
 
 // A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. A
-// copy's own state doesn't show whether it is in sync. Nor does comparing the remaining copies, if
-// all of them have missed the same change. So a gap is recorded early, while some copy still has
-// every change. Each poll finds at most one event for each copy:
+// copy's own state doesn't show whether it is in sync. Nor does comparing the copies that are left
+// after a failure, because all of them may have missed the same change. So the tracker records a
+// gap early, while some copy still has every change.
+//
+// A copy is in one of three states: "in sync" if it has no [Gap], "forgot" if its gap has Forgot
+// set, and otherwise "behind". Each poll finds at most one event for each copy, and this table
+// gives the copy's next state:
 //
 //	state \ event   fell behind   lost data   caught up
 //	in sync         behind        forgot      in sync
@@ -23,27 +27,38 @@ import (
 // A copy that is only suspected of having lost data leaves the state "forgot" once the suspicion is
 // disproved: see unchanged.go.
 //
-// Between polls, a copy that joins a chain or may be rolled back enters the state "forgot". A copy
-// that a move has built enters "in sync". So does a copy that is made active: any changes that it
-// lacks are recorded as a loss.
+// The manager's own actions change the state too, between polls:
+//
+//   - A copy that joins a chain without a move, or that may be rolled back, enters the state
+//     "forgot".
+//   - A copy that a move has built enters the state "in sync".
+//   - A copy that is made active enters the state "in sync". If it may lack changes, that is
+//     recorded as a loss.
 
 // Gap says that a copy may lack acknowledged changes.
 type Gap struct {
-	// Since is when the first of the missing changes may have been made. It is zero if no manager
-	// was watching at that time.
+	// Since is the earliest time at which a missing change may have been made. The copy has every
+	// change that was acknowledged before then. Since is zero if that time is unknown, for example
+	// because no manager was watching, or because the copy is missing.
 	Since time.Time
-	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was
-	// killed or given older files, or it is new.
+	// Forgot means that the copy may even lack durable writes that it has confirmed. That is so if
+	// its engine was killed or given older files, if it may have been rolled back, or if it is new.
+	// A failover can't rely on such a copy, and counts it like a voter that is lost.
 	Forgot bool
-	// Undecided means that Forgot only holds until the other copies have answered: see
-	// unchanged.go.
+	// Undecided means that the copy is only suspected of having forgotten, and that the other
+	// copies can disprove the suspicion when they answer: see unchanged.go.
+	//
+	// Invariant: Undecided is only set together with Forgot.
 	Undecided bool
-	// Excluded means that the replica is not a voter. A failover needn't wait for this replica, and
-	// may lose changes that no other copy has.
+	// Excluded means that the replica is proved to be out of its active's topology, so it is not a
+	// voter. A failover needn't wait for this replica. If the replica has plain writes that no
+	// other copy has, the failover may lose them.
+	//
+	// Invariant: Excluded is cleared in the store before a topology that names the replica is sent.
 	Excluded bool
 }
 
-// Gaps returns the gaps of a chain's copies, by node.
+// Gaps returns the gaps of a chain's copies, by node. A copy that is in sync has no entry.
 func (t *Tracker) Gaps(vb uint16, chain vbmap.Chain) (found map[string]Gap) {
 	for _, node := range chain {
 		if gap, ok := t.gaps[Key{vb, node}]; ok {
@@ -79,8 +94,9 @@ func (t *Tracker) closeGap(key Key) {
 	delete(t.goals, key)
 }
 
-// MayRollBack gives a copy a gap with Forgot set. It must be called before the copy is allowed to
-// lose writes that it has confirmed.
+// MayRollBack records that a copy counts as having forgotten until it has caught up again. It must
+// be called before the copy is allowed to lose writes that it has confirmed, by a rollback or by
+// being deleted.
 func (t *Tracker) MayRollBack(key Key) {
 	t.setGap(key, Gap{Since: t.gaps[key].Since, Forgot: true})
 	delete(t.goals, key)
@@ -89,17 +105,20 @@ func (t *Tracker) MayRollBack(key Key) {
 // Poll is the result of asking the nodes for their copies.
 type Poll struct {
 	// At is when the query was sent.
-	At      time.Time
-	Map     vbmap.Map
+	At time.Time
+	// Map is the bucket's map at that time.
+	Map vbmap.Map
+	// Answers has an entry for each node that has answered.
 	Answers map[string]workercmd.Copies
 	// Successors maps each vbucket that has a [SoleSuccessor] to that node.
 	Successors map[uint16]string
 	// Heard lists the nodes that haven't answered, but may still be serving clients, because other
 	// nodes receive traffic from their engines.
 	Heard []string
-	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the
-	// newest change in its files. The time is zero if the files are not the ones that the node last
-	// used.
+	// Newest says how old the files of restarted nodes are. It is about the nodes that
+	// [Tracker.Suspects] has named, and has the time of the newest change in each node's files. The
+	// time is zero if the files are not the ones that the node last used. A node has no entry if
+	// the age of its files couldn't be read.
 	Newest map[string]time.Time
 }
 
@@ -107,13 +126,17 @@ type Poll struct {
 type poll struct {
 	Poll
 	// before are the gaps as they were before this poll.
-	before   map[Key]Gap
+	before map[Key]Gap
+	// restarts says, for each node that has answered, whether and how its engine has restarted
+	// since the previous poll.
 	restarts map[string]restart
-	// suspect means that a node was killed after clients may have written to the bucket.
+	// suspect means that an engine may have crashed after clients could write to the bucket. The
+	// bucket may then have had documents, even if no copy has any now.
 	suspect bool
 }
 
-// member is a copy in a chain.
+// member is a copy in a chain, together with the node that has the chain's active. It may be the
+// active itself.
 type member struct {
 	Key
 	active string
@@ -127,6 +150,7 @@ func (p *poll) serves(vb uint16, node string) bool {
 	return p.Answers[node].Admits && p.copy(vb, node).State == mcbp.VBucketActive
 }
 
+// follows reports whether a node's copy has a live stream from the node in the argument active.
 func (p *poll) follows(vb uint16, node, active string) bool {
 	return p.Answers[node].Streams[vb] == active
 }
@@ -136,11 +160,13 @@ func (p *poll) isStreaming(c member) bool {
 	return p.serves(c.VB, c.active) && p.follows(c.VB, c.Node, c.active)
 }
 
-// storeInterval is how often the time of the last poll is stored, so that the next manager knows
-// until when the copies were watched.
+// storeInterval is how often the record is stored if nothing but the time of the last poll has
+// changed. That time tells the next manager until when the copies were watched.
 const storeInterval = time.Minute
 
-// Observe evaluates a poll that was made while nothing else changed the bucket.
+// Observe evaluates a poll in full: it detects restarts, opens and closes gaps, and advances the
+// proofs that copies are no longer voters. Nothing else may have changed the bucket during the
+// poll. For polls that may overlap with other operations, use [Tracker.Watch].
 func (t *Tracker) Observe(in Poll) {
 	p := &poll{Poll: in, restarts: map[string]restart{}}
 	for name, newest := range p.Newest {
@@ -211,8 +237,9 @@ func (t *Tracker) judge(p *poll) disks {
 	return disks
 }
 
-// track starts tracking once clients may have written to the bucket: a copy has documents, all
-// actives serve clients, or a crash may have left no trace of their writes. It returns t.tracking.
+// track reports whether the bucket's gaps are tracked. It first starts the tracking if clients may
+// have written to the bucket by now. That is so if a copy has documents, if all actives serve
+// clients, or if a crash may have wiped out the clients' writes.
 func (t *Tracker) track(p *poll) bool {
 	if t.tracking && !t.recordLost {
 		return true
@@ -221,7 +248,9 @@ func (t *Tracker) track(p *poll) bool {
 	for i, chain := range p.Map {
 		vb := uint16(i)
 		served = served && p.serves(vb, chain.Active())
-		if t.recordLost && p.serves(vb, chain.Active()) { // any loss was accepted before it admitted clients
+		if t.recordLost && p.serves(vb, chain.Active()) {
+			// The unreadable record has given every copy a gap. But this active serves clients, so
+			// any loss was dealt with before its node was admitted.
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -229,7 +258,9 @@ func (t *Tracker) track(p *poll) bool {
 	case t.tracking:
 	case served || p.suspect || p.hasDocuments():
 		t.tracking, t.dirty = true, true
-	case all(p.Map.Nodes(), p.hasAnswered): // a silent node may have documents
+	case all(p.Map.Nodes(), p.hasAnswered):
+		// Nothing has been written yet, so no node can have lost anything so far. That is only
+		// certain if all nodes have answered, because a silent node may have documents.
 		for name := range p.Answers {
 			t.savedUntil[name], t.node(name).persisting = p.At, persistGoal{began: p.At}
 		}
@@ -246,7 +277,8 @@ func (p *poll) hasDocuments() bool {
 	return false
 }
 
-// nextGap applies the table at the top of this file to a copy.
+// nextGap returns a copy's gap after a poll, following the table at the top of this file. The
+// result behind is false if the copy is in sync.
 func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind bool) {
 	gap, behind = p.before[c.Key]
 	gap.Excluded = gap.Excluded && p.staysExcluded(c)
@@ -268,11 +300,13 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// Only mark the gap as undecided if it has no cause other than this restart: the answers of
-		// the other copies couldn't close it otherwise.
+		// The gap is only undecided if this restart is the only reason to think that the copy has
+		// forgotten. The answers of the other copies can disprove that suspicion, but no other.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
-	case gap.Undecided && p.hasAnswered(c.Node): // a replica still has to show that it has caught up
+	case gap.Undecided && p.hasAnswered(c.Node):
+		// The suspicion is disproved. An active is then in sync again, but a replica stays behind
+		// until it has shown that it has caught up.
 		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
 	case !behind && (lagging || (c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c))):
 		return Gap{Since: since}, true
@@ -280,22 +314,25 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	return gap, behind
 }
 
-// hasCaughtUp reports whether a replica has reached its active's seqno from this poll or the
-// previous one. The previous poll counts because, under load, the replica may always trail the
-// current one. A replica on a restarted node only counts once the node admits clients, because an
-// agent of release 0.6 restores the stream before admission.
+// hasCaughtUp reports whether a replica has reached the seqno that its active had in this poll, or
+// in the previous poll. The previous poll counts because under load the replica may always trail
+// the active's current seqno.
+//
+// A replica on a restarted node only counts as caught up once that node admits clients. The check
+// is needed because an agent of release 0.6 restores the stream before admission.
 func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || (hasGoal && has >= goal))
 }
 
-// Unsettled reports whether further polls may close a gap, or complete a proof or an
-// inherited write.
+// Unsettled reports whether the tracker is waiting for something that further polls may show: that
+// a copy has caught up, that a departed voter is out of the topology, or that a new active has
+// committed the writes that it inherited.
 func (t *Tracker) Unsettled() bool { return len(t.gaps)+len(t.departed)+len(t.inherited) > 0 }
 
-// CatchingUp counts the replicas that answer and are not in sync, although their active
-// serves clients.
+// CatchingUp counts the replicas that are expected to catch up: they are not in sync, but their
+// nodes answer, and their actives serve clients.
 func (t *Tracker) CatchingUp() (count int) {
 	for key := range t.goals {
 		if t.node(key.Node).unanswered.IsZero() {

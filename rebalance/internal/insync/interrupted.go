@@ -5,16 +5,22 @@ import (
 	"time"
 )
 
-// The streams into a node end with its workers: when its agent restarts, or its address or agent
-// changes. The manager knows of that seconds before a poll opens the gaps. Meanwhile the status
-// must not call the replicas in sync, or a script would go on to stop the next node. Handovers and
-// failbacks use the same count. A failover doesn't, because it makes its own poll.
+// The streams into a node end when its workers do. That happens when the node's agent restarts, and
+// when the node gets another address or another agent. The manager learns of such an event seconds
+// before a poll would show that the streams are gone, and open the gaps.
+//
+// During those seconds, the status must not say that the node's replicas are in sync, or a script
+// would go on to stop the next node. So [Tracker.Safety] counts them as out of sync until a poll
+// shows their streams again. Handovers and failbacks rely on that count too. A failover doesn't,
+// because it makes its own poll.
 
-// interruption is the state of a node whose streams may have ended. The zero value means that they
-// haven't, or are all back.
+// interruption is the state of a node whose streams may have ended. The zero value means that there
+// was no interruption, or that all streams are back.
 type interruption struct {
+	// at is when the streams may have ended. Polls from before that time prove nothing.
 	at time.Time
-	// streams are the node's streams at its last poll since then.
+	// streams has the producer of each live stream into the node, by vbucket, as of the latest poll
+	// after the interruption. It is nil until there has been such a poll.
 	streams map[uint16]string
 }
 
@@ -45,7 +51,8 @@ func (p *poll) hasAllStreams(node string) bool {
 	return true
 }
 
-// isInterrupted reports whether a replica has yet to show its stream after an interruption.
+// isInterrupted reports whether the streams into a replica's node were interrupted, and no poll has
+// shown the replica's stream since.
 func (t *Tracker) isInterrupted(c member) bool {
 	i := t.node(c.Node).interruption
 	return !i.at.IsZero() && i.streams[c.VB] != c.active

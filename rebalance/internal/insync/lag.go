@@ -11,23 +11,31 @@ import (
 
 // An open stream doesn't prove that a replica keeps up: its link may hang, or be too slow. And once
 // an active is lost, nothing shows how much its replicas have missed. So a replica only stays in
-// sync with proof that it kept up until the active's last sign of life. For this proof, the manager
-// or the replica's agent takes a snapshot of the active's seqnos, and the replica must reach them.
+// sync if there is proof that it kept up until the active's last sign of life.
+//
+// The proof works as follows. The manager, or the replica's agent, notes the active's seqno at a
+// certain time. Once the replica has reached that seqno, it is proved to have every change from
+// before that time. This file calls the noted seqnos a [snapshot], which has nothing to do with a
+// DCP snapshot.
+//
 // A replica has reached a seqno if it is complete up to that seqno in memory.
-// bucketworker/snapshots.go explains how that is determined while the replica is receiving a DCP
-// snapshot.
+// bucketworker/snapshots.go explains how that is determined while the replica is in the middle of a
+// DCP snapshot.
 
 const (
 	// WatchInterval is how often [Tracker.Watch] must get a poll.
 	WatchInterval = 2 * time.Second
-	// maxLag is how far a replica may be behind an active that serves clients. It is more than the
-	// time between two NOOPs on a working link.
+	// maxLag is how long a replica may trail an active that serves clients, and still be in sync.
+	// It is longer than the time between two NOOPs on a working link, so an idle link doesn't look
+	// as if it hung.
 	maxLag = 3 * time.Second
-	// maxProofAge is the maximum age of the proof when an active is lost. It allows for one
-	// snapshot that the replica had not reached yet. The time of the loss is only known to the
-	// second, so a failover may lose the plain writes of the last 5 s.
+	// maxProofAge is how long before the loss of its active a replica must last have been proved
+	// complete, to stay in sync. It is two intervals, because the replica may not have reached the
+	// latest snapshot yet. The time of the loss is only known to the second, which is why a
+	// failover may lose the plain writes of the last 5 s.
 	maxProofAge = 2 * WatchInterval
-	// snapshotSpacing bounds the number of snapshots when polls follow each other closely.
+	// snapshotSpacing is the least time between two snapshots that are both kept. It bounds the
+	// number of snapshots when polls follow each other closely.
 	snapshotSpacing = 500 * time.Millisecond
 )
 
@@ -40,12 +48,14 @@ type snapshot struct {
 	copies map[uint16]workercmd.Copy
 }
 
-// aheadOf reports whether an active had changes that a replica still lacks.
+// aheadOf reports whether the snapshot shows an active copy of vb with changes that the given
+// replica still lacks.
 func (s snapshot) aheadOf(vb uint16, replica workercmd.Copy) bool {
 	return s.copies[vb].State == mcbp.VBucketActive && replica.Complete < s.copies[vb].HighSeqno
 }
 
-// latest returns a node's last snapshot, which is empty if there is none.
+// latest returns a node's newest snapshot, which is from the last poll at which the node admitted
+// clients. It returns the zero value if there is none.
 func (t *Tracker) latest(name string) snapshot {
 	if snapshots := t.node(name).snapshots; len(snapshots) > 0 {
 		return snapshots[len(snapshots)-1]
@@ -53,8 +63,8 @@ func (t *Tracker) latest(name string) snapshot {
 	return snapshot{}
 }
 
-// takeSnapshots adds a snapshot for each node that serves clients. It keeps those within
-// [maxProofAge], and one older one.
+// takeSnapshots adds a snapshot for each node that admits clients. Of the node's earlier snapshots,
+// it keeps those that are at most [maxProofAge] old, and the newest of the others.
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {
@@ -71,8 +81,8 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
-// WasEmpty reports whether an active was seen empty at most [maxProofAge] before its last
-// sign of life.
+// WasEmpty reports whether an active was still empty shortly before its last sign of life, that is,
+// at most [maxProofAge] earlier. All its documents then stem from its last few seconds.
 func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 	n := t.node(active)
 	return slices.ContainsFunc(n.snapshots, func(s snapshot) bool {
@@ -82,11 +92,15 @@ func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 
 // Admitted records that a restarted node admits clients from now on.
 func (t *Tracker) Admitted(name string, now time.Time) {
-	t.node(name).snapshots = []snapshot{{at: now}} // clients have written nothing yet
+	// Clients have written nothing to this incarnation yet, so an empty snapshot stands for its
+	// state. Every replica has reached that snapshot.
+	t.node(name).snapshots = []snapshot{{at: now}}
 	t.ForgetRefusal(name)
 }
 
-// LastHeard records when a node last sent something before it went down. The time may be zero.
+// LastHeard records when a node last sent something before it went down, and so until when it may
+// have served clients. The time may be zero if it is unknown. LastHeard does nothing if the node's
+// incarnation was never admitted.
 func (t *Tracker) LastHeard(name string, at time.Time) {
 	if n := t.node(name); !t.wasNeverAdmitted(name) {
 		n.serving = later(n.serving, at)
@@ -94,21 +108,24 @@ func (t *Tracker) LastHeard(name string, at time.Time) {
 }
 
 // MayServe records that an unresponsive node, which is not known to be down, may be serving clients
-// now. It does nothing if an earlier time is already recorded.
+// now. It does nothing if a time at which the node served clients is already known, or if the
+// previous manager saw the node go down.
 func (t *Tracker) MayServe(name string, now time.Time) {
 	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
 		t.LastHeard(name, now)
 	}
 }
 
-// noteSignsOfLife records which nodes serve clients, and when each was last heard by its replicas.
+// noteSignsOfLife records which nodes serve clients, and when each node last heard from the nodes
+// that it replicates from.
 func (t *Tracker) noteSignsOfLife(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits {
 			t.node(name).serving = later(t.node(name).serving, p.At)
 		}
 		for producer := range answer.Heard {
-			// a restarted producer talks to its replicas before it serves clients
+			// A restarted producer talks to its replicas before it serves clients, so hearing from
+			// it is no sign that it takes writes.
 			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits
 			if at := (link{producer, name}); t.heard[at].IsZero() || (producer != name && streamsFrom(answer, producer) && !restarted) {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
@@ -126,7 +143,8 @@ func streamsFrom(answer workercmd.Copies, producer string) bool {
 	return false
 }
 
-// noteSilence records which nodes are gone, and reports whether that has changed.
+// noteSilence records which nodes are gone: they haven't answered, and no other node hears from
+// them. It reports whether that has changed for any node.
 func (t *Tracker) noteSilence(p *poll) (changed bool) {
 	before := maps.Clone(t.silent)
 	for name := range t.traces {
@@ -135,14 +153,19 @@ func (t *Tracker) noteSilence(p *poll) (changed bool) {
 	return !maps.Equal(before, t.silent)
 }
 
-// silence returns how long a node has heard nothing from a producer. Agents of earlier releases
-// only report minutes, rounded up.
+// silence returns how long the node that gave an answer has heard nothing from a producer. Agents
+// of earlier releases only report that time in minutes, rounded up. For them, the result is the
+// shortest time that fits their report.
 func silence(answer workercmd.Copies, producer string) time.Duration {
 	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 
-// isLagging reports whether a replica can't be trusted to have all but the latest
-// changes of its active.
+// isLagging reports whether a replica may lack more than the last few seconds of its active's
+// changes.
+//
+// While the active's node admits clients, a streaming replica lags if its link has been silent for
+// longer than [maxLag], or if it hasn't reached a snapshot that is older than that. Once the active
+// is lost, the replica lags if its latest proof is more than [maxProofAge] older than the loss.
 func (t *Tracker) isLagging(p *poll, c member) bool {
 	active, replica := p.copy(c.VB, c.active), p.copy(c.VB, c.Node)
 	if p.Answers[c.active].Admits {
@@ -160,13 +183,20 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
-		return false // the replica may bring proof later, unless the active serves again by then
+		// The verdict can wait. When the replica answers again, it may bring proof that it kept up.
+		// If the active serves clients again before that, the rules for a serving active apply
+		// instead.
+		return false
 	case lastState == mcbp.VBucketDead:
-		return false // it took no writes
+		return false // a dead copy took no writes that the replica could have missed
 	case replica.State == mcbp.VBucketActive, wasActive:
-		return false // it has got every change in a takeover that the map doesn't show yet
+		// The supposed replica is active, or was before it restarted. So it has received every
+		// change, in a takeover that the map doesn't show yet.
+		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
-		return false // it has lost nothing in the restart
+		// The active has lost nothing in its restart, and the replica isn't known to lack any of
+		// its changes.
+		return false
 	}
 	lost, judged := t.lostAt(p.At, c)
 	return !judged && lost.Sub(t.provedUntil(p, c)) > maxProofAge
@@ -180,7 +210,9 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 		latest = t.latest(c.Node)
 	}
 	replica, until := latest.copies[c.VB], t.inSyncUntil(c.Node)
-	if until.Equal(t.node(c.Node).storedUntil) { // this time is from the previous manager, whose clock may have been ahead
+	if until.Equal(t.node(c.Node).storedUntil) {
+		// The previous manager has stored this time, and its clock may have been ahead of ours. So
+		// the time is no proof.
 		until = time.Time{}
 	}
 	if replica.Lag > 0 {
@@ -195,12 +227,17 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 }
 
 // lostAt returns when a replica's active stopped serving clients. If this manager has never seen
-// the active serve, the time must come from a third node's agent, because the link to the replica
-// may have hung earlier. Without such a witness, lostAt assumes that the active served until now.
+// the active serve, the time must come from the agent of a third node. The replica's own agent is
+// no witness, because its link may have hung while the active still served. Without a witness,
+// lostAt assumes that the active has served until now.
 //
-// judged means that the stored gaps are complete: the previous manager saw the active go down while
-// the replica was answering, and nobody has heard from the active since. The gaps are also complete
-// if the active has refused admission.
+// The result judged means that the replica needs no new proof, because the stored gaps already say
+// whether it kept up. That is so in two cases:
+//
+//   - The previous manager saw the active go down while the replica was answering, and nobody has
+//     heard from the active since.
+//   - The active has admitted no clients since it refused admission, and the replica's node isn't
+//     gone.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false

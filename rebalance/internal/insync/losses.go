@@ -15,12 +15,13 @@ import (
 
 // This file works out what a failover would lose, and keeps the history of possible losses.
 
-// Lacks returns which acknowledged changes may be missing from all survivors of a chain, or nil.
-// The loss lists no vbuckets.
+// Lacks returns the loss that is possible if only the given survivors are left of a vbucket's
+// chain, or nil if nothing can be lost. The caller has to fill in the loss's list of vbuckets.
 //
-// Nothing is missing if a survivor is in sync, and the other voters are not a majority. If the
-// other voters are a majority, they may merely be cut off, and may have acknowledged writes since
-// the survivors were last known to be complete.
+// Nothing can be lost if two conditions hold: a survivor is in sync, and the voters that are lost
+// or have forgotten are not a majority. The second condition is needed because a majority can
+// acknowledge durable writes without the survivors. The nodes that seem lost may merely be cut off,
+// and may have done so since the survivors were last known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -46,8 +47,9 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	return loss
 }
 
-// otherVoters counts the voters of vb, excluding the survivors that still have every write that
-// they have confirmed.
+// otherVoters counts the voters of a vbucket that a failover can't rely on. These are all voters,
+// except the survivors that still have every write that they have confirmed. The result departed is
+// as in [Tracker.voters].
 func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
 	count, departed = t.voters(vb, chain)
 	for _, node := range survivors {
@@ -58,19 +60,24 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 	return count, departed
 }
 
-// ReplicasSuffice reports whether the chain's replicas are the only copies worth considering if its
-// active is lost, because no copy outside the chain can make up for the loss. That is the case if
-// the replicas lack nothing, or if they are merely behind and the active has replicated to no other
-// copy.
+// ReplicasSuffice reports whether copies outside a chain can be ignored if the chain's active is
+// lost, because none of them can make up for that loss. That is so in two cases:
+//
+//   - The replicas lack nothing.
+//   - The replicas are merely behind, and the active has replicated to no other copy. This requires
+//     that no voter has left the chain, that the chain has a majority, and that the active and the
+//     replicas that have forgotten are not a majority.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
 	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
 	return onlyBehind || t.Lacks(vb, chain, chain.Replicas()) == nil
 }
 
-// WithoutNodes returns the possible losses from failing over the given nodes, in vbuckets that have
-// other copies left. It skips vbuckets with a voter on another node that is down, because that copy
-// may have every change.
+// WithoutNodes returns the losses that are possible if the given nodes are failed over. It leaves
+// out the vbuckets that would have no copy left, which the caller has to report as lost.
+//
+// If a surviving voter is on a node that is down, WithoutNodes doesn't report that the other
+// survivors lack changes, because that voter may have them all.
 func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -104,10 +111,12 @@ func mergeLosses(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 	return &cluster.PossibleLoss{Since: earlier(a.Since, b.Since)}
 }
 
-// Decided records a decision to change a vbucket's chain, and must be called before the decision is
-// carried out. before and after are the old and the new chain, and answers are the copies that were
-// compared. The new chain's active then counts as in sync. If it may lack acknowledged changes, the
-// loss is recorded and returned.
+// Decided records that a repair or a failover has chosen a vbucket's chain, which may be the same
+// as before. It must be called before the decision is carried out. The arguments before and after
+// are the old and the new chain, and answers has the copies that were compared.
+//
+// From then on, the active of the new chain counts as in sync. If it may lack acknowledged changes,
+// Decided adds that loss to the history, and returns it.
 func (t *Tracker) Decided(
 	now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies,
 ) (loss *cluster.PossibleLoss) {
@@ -128,11 +137,16 @@ func (t *Tracker) Decided(
 	t.noteUnwatchedBuild(vb, before, after, answers[active.Node].Copies[vb].HighSeqno)
 	if !t.inSync(active) {
 		t.closeGap(active)
-		t.Reinstate(vb, [][]string{after}) // an excluded replica may have confirmed what the active lacks
+		// An excluded replica may have confirmed writes that the new active lacks, so it counts as
+		// a voter again.
+		t.Reinstate(vb, [][]string{after})
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	for _, node := range after.Replicas() { // an older release that takes over ignores departed voters, but heeds a gap
+	// If the chain changes, a replica that is behind the new active gets a gap until it has caught
+	// up. This is for the sake of an older release that may take over: it would ignore the departed
+	// voters, but it respects a gap.
+	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
 			t.goals[Key{vb, node}] = answers[active.Node].Copies[vb].Complete
@@ -141,33 +155,38 @@ func (t *Tracker) Decided(
 	return loss
 }
 
-// A copy that becomes active inherits the durable writes whose commit it never received. These
-// writes may have been acknowledged, and are committed again once a majority has them. If the
-// topology loses its majority before then, engine 8.0.1 may abort the inherited writes instead of
-// its clients' pending writes.
+// A copy that becomes active inherits the durable writes that it has received, but whose commit it
+// hasn't. The old active may have acknowledged these writes. The new active commits them again once
+// a majority has them. But if its topology loses the majority before then, engine 8.0.1 may abort
+// the inherited writes, instead of only the writes that its own clients are waiting for.
 
-// inheritance says that an active may have uncommitted writes up to Seqno, which may have been
-// acknowledged after Since.
+// inheritance says that an active may have inherited durable writes that it has yet to commit.
+// Seqno is the highest seqno that such a write can have. Since is the earliest time at which the
+// old active may have acknowledged one of them, or zero if that is unknown.
 type inheritance struct {
 	Seqno uint64    `json:"seqno"`
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Endangered returns the inherited writes that may be lost if survivors are the only members left
-// of chain, or nil.
+// Endangered returns the possible loss of inherited writes if only the given survivors are left of
+// a chain, or nil. Those writes are in danger if the active survives, but the chain loses its
+// majority.
 func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		return nil // there is no majority to lose, so no client's write is pending
+		// The topology already lacks a majority. So it has none to lose, and no client's write is
+		// pending that the engine would have to abort.
+		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records the uncommitted durable writes that a new or restarted active may inherit from
-// its predecessor.
+// inherit records that a new or restarted active may have inherited durable writes. The argument
+// predecessor is the node that was active before, and answer is from the new active's node. An
+// active that already serves clients inherits nothing new.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
 	if (answer.Admits && active.State == mcbp.VBucketActive) || active.LastDurable() == 0 {
@@ -181,7 +200,8 @@ func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies
 	t.inherited[vb], t.dirty = inheritance, t.dirty || inheritance != was
 }
 
-// forgetRecommitted forgets inherited writes once a majority has received them from the new active.
+// forgetRecommitted drops the record of a vbucket's inherited writes once a majority of the chain
+// has confirmed them to the new active. The writes are then no longer in danger.
 func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !p.serves(vb, chain.Active()) {
@@ -197,16 +217,20 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 	}
 }
 
-// hasConfirmed reports whether a replica has confirmed all durable writes up to an active's
-// prepared seqno. That seqno needn't belong to a durable write: engines raise it to the end of a
-// backfill, and other copies then only reach it with the next durable write. But a replica that has
-// whole snapshots on disk has confirmed every durable write in them.
+// hasConfirmed reports whether a replica has confirmed all durable writes up to the given seqno,
+// which is at most its active's prepared seqno.
+//
+// It isn't enough to compare the two prepared seqnos. An engine raises a copy's prepared seqno to
+// the end of a backfill, so the active's needn't belong to a durable write. The replica would then
+// only reach it with the next durable write. So a replica also passes if it has complete snapshots
+// up to the seqno on disk, because it has then confirmed every durable write in them.
 func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
 	return replica.HighPrepared >= seqno || (replica.Complete >= seqno && replica.Persisted >= replica.Complete)
 }
 
 // SoleSuccessor returns the node to which an unfinished rebalance is moving the active of vb, if
-// that node is to hold the only copy. Otherwise it returns [vbmap.Undefined].
+// the new chain has no replica slots. Otherwise it returns [vbmap.Undefined]. Such a node is
+// special, because it acknowledges writes on its own as soon as it has taken over.
 func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	if doc.Target == nil || len(doc.Target[vb]) != 1 || doc.Target[vb].Active() == doc.Map[vb].Active() {
 		return vbmap.Undefined
@@ -214,13 +238,16 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	return doc.Target[vb].Active()
 }
 
-// TakenOver returns what may be lost if a [SoleSuccessor] is failed over. A move makes the
-// successor active before the map is updated, and the successor then acknowledges writes without a
-// replica. Nothing is lost if the old active still serves clients.
+// TakenOver returns the losses that are possible if one of the failed-over nodes is a
+// [SoleSuccessor]. A move makes the successor active before it updates the map. So the successor
+// may already have acknowledged writes that no copy in the stored chain has.
+//
+// Nothing is lost if the old active survives and still serves clients, because the takeover can't
+// have happened then. The function serves reports whether a copy serves clients.
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
-		allFailedOver := len(survivors) == 0 && len(chain.Members()) > 0 // reported elsewhere, as a lost vbucket
+		allFailedOver := len(survivors) == 0 && len(chain.Members()) > 0 // the caller reports that as a lost vbucket
 		stillServed := slices.Contains(survivors, chain.Active()) && serves(Key{vb, chain.Active()})
 		if slices.Contains(nodes, SoleSuccessor(doc, vb)) && !allFailedOver && !stillServed {
 			losses = AddLoss(losses, cluster.PossibleLoss{Since: cluster.Unwatched}, vb)
@@ -229,8 +256,9 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 	return losses
 }
 
-// AddLoss adds vb to the entry of losses that matches the template like, appending an entry if
-// there is none. Vbuckets must be added in order.
+// AddLoss adds vb to a list of losses. It uses the entry that equals the argument like in all but
+// its vbuckets, and appends such an entry if there is none. The entry's vbuckets stay sorted. The
+// entry must not list vb already.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
@@ -246,15 +274,17 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 	return losses
 }
 
-// These constants bound the history. Losses of emptied vbuckets are dropped last and never expire,
-// because their backups are kept until the loss is acknowledged.
+// The history has at most maxLosses entries, and an entry expires after lossRetention. The losses
+// of vbuckets that were recreated empty are an exception: they never expire, and are the last to be
+// dropped from a full history. The reason is that the backups of such vbuckets are only kept until
+// the loss leaves the history, normally because an operator has acknowledged it.
 const (
 	maxLosses     = 16
 	lossRetention = 7 * 24 * time.Hour
 )
 
-// Lose adds a vbucket's loss to the history, replacing the vbucket's earlier losses that the new
-// one covers.
+// Lose adds a vbucket's possible loss to the history. It removes the vbucket from the earlier
+// entries that the new loss covers, because the new loss reaches at least as far back in time.
 func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	for i, before := range t.losses {
 		if !loss.Since.After(before.Since) && (loss.Emptied || !before.Emptied) {
@@ -272,8 +302,8 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	}
 }
 
-// merged makes room in a history, by joining the last loss with those that differ from it only in
-// their vbuckets and in when they were found.
+// merged makes room in a full history. If the newest entry has a reason, merged joins that entry
+// with the earlier ones that differ from it only in their vbuckets, and in when they were found.
 func merged(losses []cluster.PossibleLoss) []cluster.PossibleLoss {
 	last := losses[len(losses)-1]
 	var others []cluster.PossibleLoss
@@ -299,9 +329,11 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	}
 }
 
-// Distrust is called when the stored facts may be out of date, because the nodes that held a
-// majority of the store are lost. Afterwards no replica counts as in sync or excluded. Even a
-// surviving active may lack changes: the lost nodes may have failed it over without its knowledge.
+// Distrust discards the facts that may be out of date because the nodes that held a majority of the
+// store are lost. Afterwards no replica counts as in sync, or as excluded.
+//
+// It also records a possible loss for every vbucket. Even a surviving active may lack changes,
+// because the lost nodes may have failed it over without its knowledge, and carried on.
 func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	fresh := New()
 	fresh.losses = t.losses
@@ -318,7 +350,9 @@ func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	}
 }
 
-// reportableLosses returns the history, without the vbuckets that have yet to be recreated.
+// reportableLosses returns the entries of the history that haven't expired. It leaves out a vbucket
+// that is recorded as recreated empty, but has no active yet: [Tracker.Recreating] records that
+// loss before it happens.
 func (t *Tracker) reportableLosses(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
 	losses := cloneLosses(t.losses)
 	for i, loss := range losses {

@@ -8,24 +8,35 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A copy that has missed a deletion keeps the document for ever if it resumes after the tombstone
-// is purged. Engines prevent that by comparing its seqno with the producer's purge seqno. But a new
-// copy lacks the tombstones that its source has purged, and still starts with purge seqno 0: in
-// ephemeral buckets, and before engine 8.0 in all buckets.
+// An engine keeps a tombstone for each deleted document, and purges the tombstone after a while. If
+// a copy has missed a deletion, and resumes its stream after the tombstone was purged, it keeps the
+// document for ever. Engines normally prevent that. A producer knows its purge seqno, which is the
+// highest seqno of a purged tombstone, and doesn't let a copy resume from a lower seqno.
 //
-// So the source's purge seqno is recorded before a copy counts as built or caught up. If it can't
-// be read, or an older release has built the copies, it is unknown. It is then replaced by the
-// copies' own seqno as soon as they are all in sync, because nothing later can have been purged.
+// That check fails if the producer was itself built from another copy, its source. A new copy lacks
+// the tombstones that its source has purged, but it still starts with the purge seqno 0. This
+// affects ephemeral buckets, and before engine 8.0 all buckets.
+//
+// So the tracker remembers the source's purge seqno, before a copy counts as built or as caught up.
+// The purge seqno is unknown if it can't be read, or if an older release has built the copies. As
+// soon as all copies are in sync, the tracker replaces an unknown purge seqno with the seqno that
+// they have all reached. That is a safe bound, because no later tombstone can have been purged
+// before these copies received it.
 
-// purge is the highest purge seqno among the sources of a vbucket's copies. Unless it is known, it
-// may be higher than seqno.
+// purge is what the tracker knows about the purged tombstones of a vbucket. The zero value means
+// that it knows nothing.
 type purge struct {
+	// seqno is the highest purge seqno that has been recorded for a source of the vbucket's copies.
 	seqno uint64
+	// known means that no source had a higher purge seqno. Otherwise seqno is only a lower bound.
 	known bool
 }
 
-// ResumesFrom returns the lowest seqno from which a copy can resume without missing a deletion. An
-// unknown purge seqno only counts against copies outside the chain, because moves wait for members.
+// ResumesFrom returns the lowest seqno from which a copy can resume without missing a deletion.
+//
+// If the purge seqno is unknown, a copy outside the chain can't resume from any seqno. A member of
+// the chain may still resume from the highest purge seqno that was recorded, because a move waits
+// until the members have caught up.
 func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
 	if p := t.purges[key.VB]; p.known || chain.Contains(key.Node) {
 		return p.seqno
@@ -33,8 +44,9 @@ func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
 	return math.MaxUint64
 }
 
-// Sources returns, by node, the active vbuckets with a replica that has caught up in a poll. Pass
-// their purge seqnos to [Tracker.Purged] before the poll is evaluated.
+// Sources returns the actives whose purge seqnos have to be read before a poll is evaluated,
+// because the poll shows that one of their replicas has just caught up. The result lists their
+// vbuckets by node. Pass the purge seqnos to [Tracker.Purged], and then evaluate the poll.
 func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	p := &poll{Poll: in}
 	sources := map[string][]uint16{}
@@ -49,13 +61,15 @@ func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	return sources
 }
 
-// Builds reports whether a move makes a copy count as built or caught up. Otherwise all its copies
-// have received every tombstone since their sources were recorded.
+// Builds reports whether a move from one chain to another makes a copy count as built or as caught
+// up, so that its source's purge seqno has to be recorded. If not, all copies of the new chain are
+// in sync already, and have received every tombstone since their sources were recorded.
 func (t *Tracker) Builds(vb uint16, before, after vbmap.Chain) bool {
 	return !all(after.Members(), func(node string) bool { return before.Contains(node) && t.inSync(Key{vb, node}) })
 }
 
-// Purged records the purge seqnos of the sources of vbs. Those that seqnos lacks become unknown.
+// Purged records the purge seqnos that were read from the sources of the given vbuckets. If the
+// argument seqnos has no entry for one of these vbuckets, its purge seqno becomes unknown.
 func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	for _, vb := range vbs {
 		was := t.purges[vb]
@@ -64,7 +78,8 @@ func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	}
 }
 
-// DoubtPurges makes all purge seqnos unknown. It is for a store that may have missed moves.
+// DoubtPurges makes all purge seqnos unknown. Call it if the stored record may be older than some
+// moves, whose sources it then lacks.
 func (t *Tracker) DoubtPurges() { t.Purged(slices.Collect(maps.Keys(t.purges)), nil) }
 
 func (t *Tracker) setPurge(vb uint16, p purge) {
@@ -72,9 +87,12 @@ func (t *Tracker) setPurge(vb uint16, p purge) {
 	t.purges[vb] = p
 }
 
-// noteUnwatchedBuild makes a purge seqno unknown if a decision relies on a copy that was never seen
-// to be complete: one that was catching up, or that an interrupted move has built. high is the
-// seqno of the new active, which may have lost the end of the history.
+// noteUnwatchedBuild makes a vbucket's purge seqno unknown if a decision relies on a copy whose
+// source was never recorded. That is a copy that was still catching up, or one that an interrupted
+// move has built.
+//
+// The argument high is the high seqno of the new active. If that copy is not in sync, it may have
+// lost the end of the vbucket's history, so the purge seqno is capped at high.
 func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high uint64) {
 	p := t.purges[vb]
 	if !t.inSync(Key{vb, after.Active()}) {
@@ -87,7 +105,8 @@ func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high 
 	t.setPurge(vb, p)
 }
 
-// boundPurges replaces the unknown purge seqnos of vbuckets whose copies are all in sync.
+// boundPurges makes the unknown purge seqno of a vbucket known again once all its copies are in
+// sync. It uses the seqno that all these copies have reached, as the top of this file explains.
 func (t *Tracker) boundPurges(p *poll) {
 	for i, chain := range p.Map {
 		vb := uint16(i)
@@ -105,7 +124,9 @@ func (t *Tracker) boundPurges(p *poll) {
 	}
 }
 
-// purgeRecord is the stored form of the purge seqnos. Vbuckets beyond Seqnos are unknown too.
+// purgeRecord is the stored form of the purge seqnos. Seqnos is indexed by vbucket, and Unknown
+// lists the vbuckets whose entry is only a lower bound. The purge seqno of a vbucket beyond the end
+// of Seqnos is unknown too.
 type purgeRecord struct {
 	Seqnos  []uint64 `json:"seqnos"`
 	Unknown []uint16 `json:"unknown,omitempty"`

@@ -12,21 +12,28 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// record is the stored form of [facts].
+// record is the stored form of [facts], whose fields explain what the values mean.
 //
-// Release 0.6 added voters_epoch, departed and emptied; 0.7 added load, addr and unadmitted; 0.8
-// added refused, undecided and branched; 0.9 added purged and all_branches. Older releases drop
-// them.
+// Release 0.6 added the keys voters_epoch, departed and emptied. Release 0.7 added load, addr and
+// unadmitted, release 0.8 refused, undecided and branched, and release 0.9 purged and all_branches.
+// A release that doesn't know a key drops it when it writes the record.
 type record struct {
-	Schema int       `json:"schema"`
-	UUID   string    `json:"uuid"`
-	Noted  time.Time `json:"noted"`
-	// Older releases read and write only Epoch. They drop VotersEpoch and Departed when they write
-	// the record.
+	Schema int `json:"schema"`
+	// UUID is the bucket's UUID, so that a new bucket of the same name ignores the record. It has
+	// the suffix [untracked] until clients may have written to the bucket.
+	UUID string `json:"uuid"`
+	// Noted is the time of the last poll whose results were stored.
+	Noted time.Time `json:"noted"`
+	// Epoch and VotersEpoch are both written with the value of [facts].epoch, but only VotersEpoch
+	// is read back. Releases before 0.6 read and write only Epoch, and drop VotersEpoch and
+	// Departed when they write the record. So a record from such a release has the epoch 0, which
+	// makes [Tracker.CheckEpoch] assume unknown voters.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 
-	Nodes     map[string]nodeRecord  `json:"nodes,omitempty"`
+	Nodes map[string]nodeRecord `json:"nodes,omitempty"`
+	// Gaps has the copies that are not in sync. Departed has the voters that have left their
+	// chains; its groups only use the fields Node and VBuckets.
 	Gaps      []group                `json:"gaps,omitempty"`
 	Departed  []group                `json:"departed,omitempty"`
 	Losses    []cluster.PossibleLoss `json:"losses,omitempty"`
@@ -34,30 +41,39 @@ type record struct {
 	Purged    purgeRecord            `json:"purged,omitzero"`
 }
 
+// nodeRecord is the stored form of the facts about one node.
 type nodeRecord struct {
 	branchSummary
-	// Load is nil if release 0.6 has written the record.
-	Load       *incarnation      `json:"load,omitempty"`
+	// Load is the node's last known incarnation. It is nil if release 0.6 has written the record.
+	Load *incarnation `json:"load,omitempty"`
+	// Unadmitted has the node's entries of [facts].unadmitted, by vbucket. It is only read if Load
+	// is set.
 	Unadmitted map[uint16]uint64 `json:"unadmitted,omitempty"`
-	Until      time.Time         `json:"until,omitzero"`
-	Silent     bool              `json:"silent,omitempty"`
+	// Until is the node's entry in [facts].savedUntil, and Silent its entry in [facts].silent.
+	Until  time.Time `json:"until,omitzero"`
+	Silent bool      `json:"silent,omitempty"`
 }
 
-// group has the vbuckets of one node that have the same gap.
+// group is the stored form of all copies on one node that have the same [Gap]. Grouping them keeps
+// the record small, because a fault usually affects many of a node's copies alike.
 type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
-	// Older releases drop Undecided, so that only Forgot remains set.
+	// Older releases drop Undecided. The copy then simply counts as having forgotten, which is
+	// safe.
 	Undecided bool `json:"undecided,omitempty"`
-	// Early releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
+	// Excluded has the key "fenced". Early releases wrote the keys "covered" and "sealed" instead,
+	// which don't prove that a replica is out of the topology, and are ignored.
 	Excluded bool `json:"fenced,omitempty"`
-	// VBuckets are inclusive ranges.
+	// VBuckets lists the vbuckets of the copies as ranges, each with its first and its last
+	// vbucket.
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
-// untracked is appended to the UUID in the record of a bucket that isn't tracked yet. Other
-// releases then ignore the record, instead of treating the bucket's copies as missing.
+// untracked is appended to the UUID in the record of a bucket to which no client can have written
+// yet. A release that doesn't know the suffix takes the record for that of another bucket, and
+// ignores it. Otherwise that release would conclude that the bucket's copies had gone missing.
 const untracked = "/untracked"
 
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it
@@ -96,8 +112,10 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 }
 
 // NotStored records that the last record may be missing from the store, so that the next call of
-// [Tracker.TakeRecord] returns a record again. The tracker stays valid: its state is the same as if
-// the write had succeeded, but the step that needed the write had then failed.
+// [Tracker.TakeRecord] returns a record again.
+//
+// The tracker needn't be rolled back. It is in the same state as if the write had succeeded and the
+// next action had failed, which it has to allow for anyway.
 func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {
@@ -157,7 +175,7 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 		return t, &store.CorruptError{Key: "gaps of " + doc.Name, Err: cmp.Or(err, errors.New("it has no UUID"))}
 	}
 	if r.UUID != doc.UUID && r.UUID != doc.UUID+untracked {
-		return t, nil // it belongs to an earlier bucket of this name
+		return t, nil // the record belongs to an earlier bucket of this name
 	}
 	t.tracking = r.UUID == doc.UUID
 	t.epoch = r.VotersEpoch
@@ -190,8 +208,10 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	return t, nil
 }
 
-// SetClock converts the times of a loaded record to the monotonic clock that now was read from. A
-// time in the future was written by a clock that was ahead, and is treated as unknown.
+// SetClock must be called after [Load], with the current time. It converts the stored times to the
+// monotonic clock that the argument now was read from, so that a jump of the wall clock can't
+// distort them later. A stored time that is in the future was written by a clock that was ahead,
+// and is treated as unknown.
 func (t *Tracker) SetClock(now time.Time) {
 	local := func(stored time.Time) time.Time {
 		if stored.IsZero() || stored.After(now) {

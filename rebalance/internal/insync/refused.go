@@ -7,13 +7,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// An engine that can't write to its disk during warm-up refuses to admit clients for that whole
-// incarnation, even once the disk has room again. Such an incarnation has acknowledged no write and
-// has had no stream. So its replicas miss nothing, however long the incarnation runs, and ending it
-// loses nothing.
+// If an engine can't write to its disk during a bucket's warm-up, it refuses the command to admit
+// clients. It keeps refusing for the whole incarnation, even once the disk has room again. This
+// package then says that the incarnation has refused admission.
+//
+// Such an incarnation has acknowledged no write, and has had no stream. So the replicas of its
+// actives miss nothing, however long the incarnation runs, and ending the incarnation loses
+// nothing.
 
-// AdmissionRefused undoes [Tracker.Admitting], because the node's incarnation can never be
-// admitted.
+// AdmissionRefused records that a node's incarnation has refused admission, and so can never serve
+// clients. It undoes [Tracker.Admitting].
 func (t *Tracker) AdmissionRefused(name string) {
 	id := t.incarnations[name].ID
 	t.incarnations[name], t.dirty = incarnation{ID: id, Refused: id}, true
@@ -25,8 +28,8 @@ func (t *Tracker) HasRefused(name string) bool {
 	return last.Refused != "" && last.Refused == last.ID
 }
 
-// RefusedIncarnations returns the ID of the last incarnation that has refused admission, for each
-// node that hasn't been admitted since.
+// RefusedIncarnations returns the nodes that have refused admission and haven't been admitted
+// since. For each node, it gives the ID of the last incarnation that has refused.
 func (t *Tracker) RefusedIncarnations() map[string]string {
 	ids := map[string]string{}
 	for name, last := range t.incarnations {
@@ -37,13 +40,16 @@ func (t *Tracker) RefusedIncarnations() map[string]string {
 	return ids
 }
 
-// Refusing returns those of nodes that have refused admission, and haven't been admitted since.
+// Refusing returns those of the given nodes that have refused admission, and haven't been admitted
+// since.
 func (t *Tracker) Refusing(nodes []string) []string {
 	return lists.Keep(nodes, func(name string) bool { return t.incarnations[name].Refused != "" })
 }
 
-// WithoutRefusing drops the replicas on refusing nodes from a topology if the others are no
-// majority. The active then rejects durable writes, instead of letting them wait in vain.
+// WithoutRefusing returns the topology to use while the nodes in the argument refusing refuse
+// admission. Their replicas can confirm nothing. If the other copies are a majority, that does no
+// harm, and the topology is returned unchanged. Otherwise those replicas are left out, so that the
+// active rejects durable writes at once, instead of letting them wait in vain.
 func WithoutRefusing(topology vbmap.Chain, refusing []string) vbmap.Chain {
 	if without := Topology(topology, func(node string) bool { return slices.Contains(refusing, node) }); !Durable(without) {
 		return without

@@ -9,51 +9,71 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A restarted engine has only the data in its files. A new incarnation ID reveals the restart. This
-// file decides whether the preceding stop is proved to have been clean and, if not, since when
-// changes may be missing.
+// A restarted engine has only the data that was in its files. After a clean stop that is
+// everything, but after a crash the latest changes may be missing. A new incarnation ID reveals
+// that there was a restart. This file decides whether the stop is proved to have been clean and, if
+// it isn't, since when changes may be missing.
 
 // incarnation describes one lifetime of the bucket in a node's engine.
 type incarnation struct {
-	// ID is empty if the incarnation has none.
+	// ID identifies the incarnation. It is empty if the incarnation has no ID, or if the ID is
+	// unknown.
 	ID string `json:"id,omitempty"`
 	// Admitted means that the incarnation may have admitted clients.
+	//
+	// Invariant: Admitted is set in the store before the engine is told to admit clients. So if it
+	// is false, clients can have done nothing but read, delete and touch documents.
 	Admitted bool `json:"admitted,omitempty"`
-	// Emptied means that a flush has emptied the node's copies while the node refused clients, so
-	// that its next incarnation can't have lost any changes.
+	// Emptied means that a flush of the bucket has emptied the node's copies while the node refused
+	// clients. The copies had nothing to lose after that, so the next poll doesn't count the node
+	// as having restarted, and clears this field.
 	Emptied bool `json:"emptied,omitempty"`
-	// Refused is the ID of the last incarnation that has refused admission, until another one is
-	// admitted.
+	// Refused is the ID of the node's last incarnation that has refused admission: see refused.go.
+	// It is carried over to later incarnations, until one of them is admitted. So the current
+	// incarnation has refused if and only if Refused is set and equals ID.
 	Refused string `json:"refused,omitempty"`
 }
 
-// branchSummary summarises a node's copies; it is also called the node's trace. After a crash, an
-// engine begins a new failover log branch in each active, so unchanged branches prove a clean stop.
-// The sums of seqnos can't prove a clean stop: they can only reveal that the engine was given older
-// files afterwards.
+// branchSummary summarises a node's copies in a few sums, which are small enough to be stored
+// often. It is also called the node's trace. Comparing the traces from before and after a restart
+// shows how the engine has stopped.
+//
+// After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean
+// stop. The sums of seqnos can't prove a clean stop, because they may be older than the last
+// writes. But a sum that has shrunk reveals that data was lost, for example because the engine was
+// given older files.
 type branchSummary struct {
-	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and
-	// OnDisk that of all persisted seqnos.
+	// Branches is the sum of the UUIDs of the actives' newest branches. It is 0 if the node has no
+	// active.
 	Branches uint64 `json:"branches"`
-	Seqnos   uint64 `json:"seqnos"`
-	OnDisk   uint64 `json:"on_disk,omitempty"`
-	// AllBranches is the sum of the branch UUIDs of all copies, whatever their states.
+	// Seqnos is the sum of the high seqnos of all copies, and OnDisk the sum of their persisted
+	// seqnos.
+	Seqnos uint64 `json:"seqnos"`
+	OnDisk uint64 `json:"on_disk,omitempty"`
+	// AllBranches is like Branches, but covers all copies, whatever their states. So it stays the
+	// same if a takeover only changes which copies are active.
 	AllBranches uint64 `json:"all_branches,omitempty"`
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
-	// Started is the value that Written had at the engine's last start.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
+	// Started is the value that Written had when the engine last loaded its files. If the next
+	// start finds the same value, the engine may have been given those files again: see
+	// unchanged.go.
 	Started uint64 `json:"started,omitempty"`
-	Sample  Branch `json:"sample,omitzero"`
-	// Branched is how much Branches has changed since the engine's last start.
+	// Sample is the newest branch of one of the node's copies. A restarted node is asked whether it
+	// still has that branch: see [Tracker.Suspects].
+	Sample Branch `json:"sample,omitzero"`
+	// Branched is how much Branches has changed since the engine's last start. Only the difference
+	// between 0 and any other value matters. If it isn't 0, the actives' branches differ from those
+	// in the files that the engine started from.
 	Branched uint64 `json:"branched,omitempty"`
-	// Addr is the node's address. If the address has changed, the files may have been copied, and
-	// the old engine may have kept running after they were.
+	// Addr is the node's address. A restart at another address never counts as clean: the files may
+	// have been copied to a new machine, and the old engine may have kept taking writes after that.
 	Addr string `json:"addr,omitempty"`
 }
 
-// Branch is an entry in the failover log of a copy. If a restarted node lacks the entry, its files
-// have been replaced, regardless of their seqnos.
+// Branch identifies an entry in the failover log of one of a node's copies. If a restarted node
+// lacks an entry that it used to have, its files have been replaced, whatever their seqnos are.
 type Branch struct {
 	VB   uint16 `json:"vb"`
 	UUID uint64 `json:"uuid"`
@@ -76,14 +96,15 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	return s
 }
 
-// hasSwappedSince reports whether the node has the same copies on the same branches as in was, but
-// other actives. Takeovers begin no branch, so that proves a clean stop even if the manager died
-// before it could record them. A crash would have given each of these actives a new branch.
+// hasSwappedSince reports whether a node has the same copies, on the same branches, as in its
+// earlier trace was, but other copies are active now. That happens if takeovers have changed the
+// actives, and the manager died before it could store a new trace. It proves a clean stop: a
+// takeover begins no branch, whereas a crash would have given each of these actives a new one.
 func (s branchSummary) hasSwappedSince(was branchSummary) bool {
 	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
 
-// next returns s updated with a later answer from the same incarnation.
+// next returns the trace that follows s, given a later answer from the same incarnation.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
 	now.Started = s.Started
@@ -106,7 +127,8 @@ func asLoaded(answer workercmd.Copies) workercmd.Copies {
 	return answer
 }
 
-// sampleOf returns the newest branch of the first active, or else of the first copy with data.
+// sampleOf chooses [branchSummary].Sample. It returns the newest branch of the node's active with
+// the lowest vbucket number. If the node has no active, it uses the lowest copy that has data.
 func sampleOf(answer workercmd.Copies) (sample Branch) {
 	active := false
 	for vb, vbCopy := range answer.Copies {
@@ -123,16 +145,16 @@ func sampleOf(answer workercmd.Copies) (sample Branch) {
 type restart uint8
 
 const (
-	// none means that the incarnation is the same.
+	// none means that the engine hasn't restarted: the incarnation is the same.
 	none restart = iota
 	// clean means a restart after a clean stop.
 	clean
-	// unchanged means that the stop was clean, and that the engine has the same data and branches
-	// as at its previous start. Either nobody has written to it since, or its files were restored
-	// from a copy made at that time.
+	// unchanged means that the stop looks clean, but that the engine has exactly the data and
+	// branches that it had at its previous start. Either nobody has written to it since, or its
+	// files were restored from a copy made at that time. unchanged.go finds out which.
 	unchanged
-	// unproved means that the node has no active, so that a clean stop looks like a crash. It has
-	// no less data than before.
+	// unproved means that the node has no less data than before, but that a clean stop can't be
+	// proved. The node has no active, and only actives get a new branch after a crash.
 	unproved
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
@@ -142,9 +164,10 @@ const (
 	stillRefusing
 )
 
-// isSameIncarnation reports whether answer comes from the incarnation that was judged last. If
-// either incarnation has no ID, the only evidence is whether the node admits clients: if it does,
-// some manager has already judged its incarnation.
+// isSameIncarnation reports whether an answer comes from the node's last known incarnation, which
+// has been checked for a crash already. If either incarnation has no ID, the only evidence is
+// whether the node admits clients. If it does, some manager must have checked the incarnation
+// before admitting it.
 func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
@@ -169,7 +192,9 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	case t.isSameIncarnation(name, answer), before.Emptied:
 	case was.Addr != "" && summary.Addr != was.Addr:
 		found = killed
-	case noLess && t.HasRefused(name): // it had nothing but its files
+	case noLess && t.HasRefused(name):
+		// The last incarnation has refused admission, so it had nothing but its files, and could
+		// lose nothing however it ended.
 		found = clean
 	case noLess && (swapped || (summary.Branches != 0 && summary.Branches == was.Branches)) && !t.hasOlderFiles(name, answer):
 		found = clean
@@ -203,8 +228,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 // a clean stop.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
-// setTrace sets a node's trace. It marks the tracker as dirty if the previous trace would make the
-// next manager misjudge a restart.
+// setTrace sets a node's trace. Seqnos grow all the time, so a new trace is only stored at once if
+// the previous trace would make the next manager misjudge a restart.
 func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
@@ -214,7 +239,8 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 	t.traces[name] = now
 }
 
-// refreshTraces updates the traces of admitted incarnations between the janitor's runs. Otherwise a
+// refreshTraces updates the traces of admitted incarnations between the janitor's runs. A rebalance
+// changes which copies a node has, and the janitor doesn't run meanwhile. Without this update, a
 // clean stop during or just after a rebalance would look like a crash.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
@@ -236,8 +262,9 @@ func (t *Tracker) Emptied(name string) {
 	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
 }
 
-// successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and then
-// lost them. No copy in the chain has those writes.
+// successorForgot reports whether a vbucket's [SoleSuccessor] may have taken over, acknowledged
+// writes, and then lost them in a crash. No copy in the chain has those writes, so all of them
+// count as having forgotten.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
@@ -248,7 +275,9 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	was := t.traces[name]
 	n := t.node(name)
 	answer = asLoaded(answer)
-	if t.wasNeverAdmitted(name) { // the janitor may have demoted its actives since
+	if t.wasNeverAdmitted(name) {
+		// The janitor may have made the last incarnation's actives dead, so only the sum over all
+		// copies can be compared.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -261,9 +290,11 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	return false
 }
 
-// Suspects returns the restarted nodes that may have been given older files, for [Poll].Newest. Ask
-// the nodes in aged for the time of their newest change, and those in branches whether their
-// failover log contains the given branch.
+// Suspects returns the restarted nodes that may have been given older files. The caller has to ask
+// these nodes two questions, and put the results into [Poll].Newest:
+//
+//   - Each node in the result aged is asked for the time of the newest change in its files.
+//   - Each node in the result branches is asked whether its failover log contains the given branch.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -274,7 +305,8 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
-		// An incarnation that has refused admission couldn't write its branch to disk.
+		// An incarnation that has refused admission couldn't write its new branch to disk, so the
+		// next incarnation lacks that branch even if it has the same files.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -282,12 +314,16 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 	return aged, branches
 }
 
-// diskLag is how far a disk usually lags behind.
+// diskLag is how long a change usually takes at most to reach the disk. So files may lack changes
+// that are up to this much older than their newest change.
 const diskLag = 10 * time.Second
 
-// backdate moves a node's in-sync time back to newest, the time of the newest change in its files.
-// After a restart, engine 8.0 may report its start time instead, so older files that claim a recent
-// change are treated as being of unknown age.
+// backdate makes sure that a restarted node isn't trusted to have changes that are newer than its
+// files. The argument newest is the time of the newest change in those files. If necessary,
+// backdate moves the node's entry in [facts].savedUntil back to [diskLag] before that time.
+//
+// After a restart, engine 8.0 may report its start time instead of the time of the newest change.
+// So if files are known to be older ones, but claim a recent change, their age counts as unknown.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
 	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
@@ -300,7 +336,8 @@ func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copie
 }
 
 // inSyncUntil returns the time up to which a node's copies have every acknowledged change, even
-// after a crash. A single time applies to all of the node's vbuckets.
+// after a crash. A single time applies to all of the node's copies that are in sync. It becomes
+// [Gap].Since when one of those copies gets a gap.
 func (t *Tracker) inSyncUntil(name string) time.Time {
 	if until, known := t.savedUntil[name]; known {
 		return until
@@ -308,23 +345,32 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// persistGoal holds the seqnos that a node must persist so that its disk has every change that was
-// acknowledged before the time in the field began.
+// persistGoal is how a node's entry in [facts].savedUntil advances while clients write, although
+// the disk never quite catches up. A poll notes the seqnos that the node has yet to persist. Once a
+// later poll finds all of them on disk, the node has persisted every change from before the first
+// poll.
 type persistGoal struct {
-	began  time.Time
+	// began is the time of the poll that has set the goal.
+	began time.Time
+	// seqnos has the seqno that each copy must persist, by vbucket. A copy that had everything on
+	// disk has no entry.
 	seqnos map[uint16]uint64
 }
 
-// disks has an entry for each node whose in-sync copies have unpersisted changes.
+// disks has an entry for each node on which a copy is in sync, but may not have every acknowledged
+// change on disk.
 type disks map[string]*disk
 
+// disk is what one poll has shown about the unpersisted changes of a node.
 type disk struct {
-	// unsaved holds the seqnos for the next [persistGoal]. late means that the previous goal has
-	// not been reached.
+	// unsaved has the seqnos that the node has yet to persist, by vbucket. They become its next
+	// [persistGoal].
 	unsaved map[uint16]uint64
-	late    bool
-	// reopens holds the start times of gaps that have just been closed by changes that aren't on
-	// disk yet, so that a crash would reopen them.
+	// late means that the node's entry in [facts].savedUntil must not advance. Either the node
+	// hasn't reached its current goal, or it has a replica whose active serves no clients.
+	late bool
+	// reopens has [Gap].Since for each gap that this poll has closed, if the copy has only caught
+	// up in memory. A crash would reopen those gaps.
 	reopens []time.Time
 }
 
@@ -337,7 +383,8 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
-	orphaned := c.Node != c.active && !p.serves(c.VB, c.active) // it may never have got its active's last changes
+	// If a replica's active serves no clients, the replica may never have got its last changes.
+	orphaned := c.Node != c.active && !p.serves(c.VB, c.active)
 	if !p.hasAnswered(c.Node) || (saved >= wanted && !orphaned) {
 		return
 	}
@@ -354,8 +401,9 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	}
 }
 
-// advanceSavedUntil advances the time up to which the nodes that serve clients have
-// everything on disk.
+// advanceSavedUntil updates [facts].savedUntil for the nodes that admit clients. The time advances
+// if a node has everything on disk, or has reached its [persistGoal]. It moves back if a crash
+// would reopen an older gap.
 func (t *Tracker) advanceSavedUntil(p *poll, disks disks) {
 	for name, answer := range p.Answers {
 		if !answer.Admits {

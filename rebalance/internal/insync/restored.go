@@ -1,15 +1,18 @@
 package insync
 
-// AfterRestore drops the facts that may be false if they are from an older copy of the store:
+// AfterRestore must be called if the record comes from an older copy of the store. It drops the
+// facts that may have become false since that copy was made:
 //
 //   - A purge seqno may be too low, because copies may have been built since.
 //   - A node that was down may have served clients since, so its replicas may have fallen behind.
 //   - An incarnation that was waiting for admission may have been admitted. Its ID is forgotten
-//     too, so that the next poll records its unadmitted copies again if it is still waiting.
+//     too. So if it is still waiting, the next poll takes it for a new incarnation, and records its
+//     unadmitted copies again.
 //
-// The other facts are checked again as after any time without a manager. A replica needs fresh
-// proof that it has kept up, and an unknown incarnation counts as a crash unless its files prove a
-// clean stop. An adoption's new epoch makes all excluded replicas voters: see [Tracker.CheckEpoch].
+// The other facts are checked again anyway, as after any time without a manager. A replica needs
+// fresh proof that it has kept up, and an unknown incarnation counts as a crash unless its files
+// prove a clean stop. If the bucket is adopted, it gets a new epoch, which makes all excluded
+// replicas voters again: see [Tracker.CheckEpoch].
 func (t *Tracker) AfterRestore() {
 	t.DoubtPurges()
 	for name := range t.silent {

@@ -8,9 +8,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Every poll of an idle bucket has the same result. Once judging its copies has found nothing to
-// do, and the passing of time can't change that verdict, the tracker doesn't judge them again. Each
-// poll still counts as fresh evidence: only the loop over the vbuckets is skipped.
+// Every poll of an idle bucket has the same result, and it would be a waste to judge all its copies
+// each time. So the tracker remembers a poll in which it has found nothing to do, provided that the
+// passing of time can't change that verdict. While later polls have the same result, it doesn't
+// judge the copies again. Each poll still counts as fresh evidence: only the loop over the vbuckets
+// is skipped.
 
 // Repeats reports whether a poll is known to have the same map and answers as an earlier one, which
 // may be nil.
@@ -22,9 +24,14 @@ func (p *Poll) Repeats(earlier *Poll) bool {
 // answers don't affect the copy.
 func (p *Poll) Keep() *Poll { return &Poll{Map: p.Map.Clone(), Answers: maps.Clone(p.Answers)} }
 
-// timeIndependent reports whether the verdict on the nodes that have answered is independent of the
-// time of the poll. That is the case if these nodes serve clients, no proof is pending, and all
-// their snapshots equal their answers. One of the snapshots must be old enough to reveal a lag.
+// timeIndependent reports whether the same answers would lead to the same verdict at any later
+// time. That requires three things:
+//
+//   - Each node that has answered admits clients, and all its snapshots equal its answer.
+//   - One of each node's snapshots is older than [maxLag], so a lagging replica would have been
+//     noticed by now.
+//   - The tracker isn't waiting for anything: it has no gap, departed voter, inherited write or
+//     pending proof.
 func (t *Tracker) timeIndependent(p *poll) bool {
 	for name, answer := range p.Answers {
 		snapshots := t.node(name).snapshots
@@ -36,12 +43,12 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 	return !t.Unsettled() && len(t.proofs) == 0
 }
 
-// isSteady reports whether judging a poll would again find nothing to do. last is the result of
-// [Tracker.keepIf].
+// isSteady reports whether judging the copies in a poll can be skipped, because it would again find
+// nothing to do. The argument last is what [Tracker.keepIf] has returned for an earlier poll.
 func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns the poll for [Tracker.isSteady] if its evaluation found nothing to do, and
-// otherwise nil.
+// keepIf returns a copy of the poll if later polls with the same result needn't be judged, and
+// otherwise nil. The argument uneventful says whether judging this poll has found nothing to do.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()

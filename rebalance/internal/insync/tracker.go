@@ -14,8 +14,10 @@ import (
 type Tracker struct {
 	facts
 	evidence
-	// dirty means that the facts have changed in a way that must be stored before the
-	// manager acts on them.
+	// dirty means that the facts have changed in a way that must be stored before the manager acts
+	// on them. [Tracker.TakeRecord] clears it, and [Tracker.NotStored] sets it again if the write
+	// fails. Changes that the next manager can safely miss, such as growing seqnos, don't set it.
+	// They are stored with the next record.
 	dirty bool
 }
 
@@ -26,81 +28,131 @@ type Key struct {
 }
 
 // facts are the part of the tracker's state that is stored, and remains valid for the next manager.
+// record.go has their stored form.
 type facts struct {
-	// tracking means that clients may have written to the bucket. Until then a missing copy has
-	// lost nothing.
+	// tracking means that clients may have written to the bucket. Until then there is nothing to
+	// lose, so polls open no gaps, not even for a missing copy. Once it is set, it stays set.
 	tracking bool
-	// epoch is the last epoch claimed by a manager that maintains these facts.
+	// epoch is the highest epoch that is known to have been claimed by a manager that maintains
+	// these facts. If the bucket's document has a higher epoch, somebody else may have changed
+	// chains and topologies without recording that here: see [Tracker.CheckEpoch].
 	epoch uint64
-	// noted is the time of the last poll whose results were stored.
+	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
+	// whenever the facts change, and otherwise after [storeInterval].
 	noted time.Time
 
-	// gaps has the copies that are not in sync.
+	// gaps has an entry for each copy that is not known to be in sync. A member of a chain is in
+	// sync if and only if it has no entry. For a copy outside its chain, a missing entry means
+	// nothing, and [Tracker.Observe] drops the entries of such copies.
 	gaps map[Key]Gap
-	// unadmitted has the seqnos that restarted actives had in their files: see unadmitted.go.
+	// unadmitted has an entry for each copy that came back from a restart as an active, and hasn't
+	// been compared with the vbucket's other copies since. The value is the seqno that the copy had
+	// in its file: see unadmitted.go.
+	//
+	// Invariant: the node of each entry also has an entry in incarnations.
 	unadmitted map[Key]uint64
-	// departed has the voters outside each chain, or [unknownVoters]. The slices are never changed
-	// in place.
-	departed  map[uint16][]string
+	// departed lists, by vbucket, the nodes that have left the chain, but may still be in the
+	// active's topology. They remain voters. The list may also contain [unknownVoters].
+	//
+	// Invariant: a voter is added here before the map drops it, and is only removed by a proof or
+	// by a completed move. Clones of the tracker share the slices, so these are never changed in
+	// place.
+	departed map[uint16][]string
+	// inherited has an entry for each vbucket whose active may have inherited durable writes that
+	// it has yet to commit. The entry is added before the copy is made active or admitted. It is
+	// removed once a majority has confirmed those writes, or a move has completed.
 	inherited map[uint16]inheritance
-	// purges limits which old copies may resume: see purges.go.
+	// purges says, by vbucket, up to which seqno the copies may lack purged tombstones. An old copy
+	// must not resume from a lower seqno: see purges.go.
 	purges map[uint16]purge
-	// losses lists the changes that may be missing from all copies, oldest first.
+	// losses is the history of possible losses, oldest first. Each entry stands for acknowledged
+	// changes that may be missing from all copies of some vbuckets. It is reported until an
+	// operator acknowledges it, or it expires. There are at most [maxLosses] entries.
 	losses []cluster.PossibleLoss
 
-	// incarnations has each node's incarnation as of the last poll, and traces a
-	// summary of its copies.
+	// incarnations has each node's last known incarnation. An answer with another ID reveals a
+	// restart.
 	incarnations map[string]incarnation
-	traces       map[string]branchSummary
-	// savedUntil is the time up to which each node's copies have every acknowledged change on disk.
+	// traces has a summary of each node's copies, as they were at the node's last answer. After a
+	// restart, it shows whether the stop was clean.
+	traces map[string]branchSummary
+	// savedUntil has a time for each node. The node's copies that are in sync have every change on
+	// disk that was acknowledged before that time, so a crash can only lose later changes. The zero
+	// time means that nothing is known.
+	//
+	// The time normally advances with each poll. It moves back if the node turns out to have older
+	// files, or if a copy has only closed its gap in memory.
 	savedUntil map[string]time.Time
-	// silent has the nodes that neither answered the last poll nor were heard by others.
+	// silent is true for the nodes that neither answered the last poll nor were heard by other
+	// nodes. It tells the next manager which nodes this one has seen go down.
 	silent map[string]bool
 }
 
 // evidence holds this manager's own observations. They would be out of date for the next manager,
 // which gathers its own.
 type evidence struct {
+	// nodes has the evidence about each node. Use [evidence.node], which creates missing entries.
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals has, for each copy with a gap, the seqno that its active had at the last poll.
-	goals  map[Key]uint64
+	// goals has the seqno that a replica with a gap must reach to count as caught up. Each poll
+	// sets it to the active's high seqno, provided that the active serves clients.
+	goals map[Key]uint64
+	// proofs has the unfinished proofs that copies are out of a vbucket's topology. It is always
+	// safe to discard one, because the copies then simply remain voters.
 	proofs map[uint16]proof
 
-	// handover is when the previous manager last stored the facts.
+	// handover is the time of the last poll that the previous manager has stored, or zero if that
+	// is unknown. The name refers to the change of managers, not to the handover of a node's
+	// actives.
 	handover time.Time
-	// recordLost means that the stored facts were unreadable, and that there has been
-	// no poll since.
+	// recordLost means that the stored record was unreadable, so that [Load] has given every copy a
+	// gap. The first call of [Tracker.Observe] clears it, and closes the gaps of the actives that
+	// serve clients.
 	recordLost bool
-	watched    watched
-	// observed is the last poll in which [Tracker.Observe] found nothing to do: see steady.go.
+	// watched is the result of the last call of [Tracker.Watch].
+	watched watched
+	// observed is the last poll that [Tracker.Observe] has judged, if it found nothing to do.
+	// Otherwise it is nil. See steady.go.
 	observed *Poll
 }
 
 // node is the evidence about one node.
 type node struct {
-	// lastAdmitting is the node's last answer while it admitted clients.
+	// lastAdmitting is the last answer that [Tracker.Observe] has had from the node while the node
+	// admitted clients. It is the zero value if this manager has seen no such answer.
 	lastAdmitting workercmd.Copies
-	// stoppedCleanly means that the node's incarnation began after a clean stop.
+	// stoppedCleanly means that this manager has seen the node's current incarnation begin, and
+	// that the stop before it was clean.
 	stoppedCleanly bool
-	// refused is when the node was last found to refuse clients, outside of a poll.
+	// refused is when something other than a poll last found that the node refuses clients. It only
+	// counts while it is later than the node's newest snapshot.
 	refused time.Time
 	// interruption is set while the streams into the node are in doubt: see interrupted.go.
 	interruption interruption
-	// unanswered is when the node stopped answering, and serving is the last time at which it is
-	// known to have admitted clients. Either may be zero.
+	// unanswered is the time of the first poll that the node has missed since its last answer. It
+	// is zero while the node answers. Only the polls of [Tracker.Observe] count.
+	//
+	// serving is the last time at which the node is known to have served clients, or may have
+	// served them. It is zero if this manager knows of no such time. If the node is lost, its
+	// replicas must have kept up until then.
 	unanswered, serving time.Time
-	// goneAtHandover means that the previous manager saw the node go down.
+	// goneAtHandover means that the node was silent in the record that this manager has loaded: the
+	// previous manager saw the node go down.
 	goneAtHandover bool
-	// storedUntil is the node's entry in savedUntil, as stored by the previous manager.
+	// storedUntil is the node's entry in [facts].savedUntil as the previous manager has stored it.
+	// While the entry still has this value, it comes from another machine's clock.
 	storedUntil time.Time
-	// snapshots holds the state of the node's copies at the last polls, oldest first. The slice is
-	// never changed in place.
-	snapshots  []snapshot
+	// snapshots holds the state of the node's copies at the latest polls at which it admitted
+	// clients, oldest first. The replicas of its actives are measured against them: see lag.go.
+	// Clones of the tracker share the slice, so it is never changed in place.
+	snapshots []snapshot
+	// persisting is what the node must persist before its entry in [facts].savedUntil can advance.
 	persisting persistGoal
-	// confirmed holds the seqnos that the node's agent has reported since the node last answered.
-	// They are kept because an agent reports them only once.
+	// confirmed has, by vbucket, the seqno up to which an unresponsive node may have confirmed
+	// durable writes, according to its agent: see [Tracker.Dismiss]. The seqnos are kept for later
+	// failovers, because an agent reports them only once. They are dropped when the node answers
+	// again.
 	confirmed workercmd.Confirmed
 }
 

@@ -7,23 +7,30 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// After a clean stop, an engine may have the same data as at its previous start. Usually that means
-// that nobody has written to it. But its files may also have been replaced with older ones, in
-// which case the copies on other nodes have the later writes. Machines don't all boot at once, so
-// the verdict waits until those copies have answered. Meanwhile the restarted copy counts as having
-// forgotten writes, so that continuing without the other copies is reported as a possible loss.
+// After a clean stop, an engine may have exactly the data that it had at its previous start.
+// Usually that means that nobody has written to it in between. But it may also have been given
+// those earlier files again, for example from a snapshot of its disk. In that case the copies on
+// other nodes have later writes.
 //
-// The other copies may be missing, or unable to prove their own clean stop. So a repair avoids the
-// ambiguity where it can: after a start, it gives one active a new branch, which the files that the
-// engine started from don't contain.
+// So only the other copies can settle the question. Machines don't all boot at once, and the
+// verdict has to wait until those copies have answered. Meanwhile the restarted copy counts as
+// having forgotten, and its gap is marked as undecided. So if the manager continues without the
+// other copies, it reports a possible loss.
+//
+// The other copies may never answer, or may be unable to prove their own clean stop. So a repair
+// avoids the ambiguity where it can: after a start, it gives one of the node's actives a new
+// branch. The files that the engine started from lack that branch, so the next start shows whether
+// they have been put back.
 
-// NeedsBranch reports whether a node's actives still have the branches of its last clean stop.
+// NeedsBranch reports whether a repair should give one of a node's actives a new branch. That is so
+// if the node has restarted after a clean stop, is waiting to be admitted, and still has the
+// branches that it started with.
 func (t *Tracker) NeedsBranch(name string) bool {
 	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.wasNeverAdmitted(name) && !t.HasRefused(name)
 }
 
-// NoteBranch records a node's answer after a repair has given it a new branch. The new branch would
-// otherwise look like the result of a crash.
+// NoteBranch records a node's answer after a repair has given one of its actives a new branch.
+// Otherwise, after the node's next restart, the new branch would look like the result of a crash.
 func (t *Tracker) NoteBranch(name string, answer workercmd.Copies) {
 	if t.isSameIncarnation(name, answer) {
 		t.setTrace(name, t.traces[name].next(answer))
@@ -34,12 +41,21 @@ func (t *Tracker) NoteBranch(name string, answer workercmd.Copies) {
 type verdict uint8
 
 const (
+	// intact means that the copy has lost nothing in a restart.
 	intact verdict = iota
+	// undecided means that the answer depends on copies whose nodes haven't answered yet.
 	undecided
+	// damaged means that the copy may have lost changes.
 	damaged
 )
 
-// judgeRestart returns the verdict on a copy whose node has answered.
+// judgeRestart decides whether a restart has cost a copy any changes. The copy's node must have
+// answered the poll.
+//
+// If the engine may have been given its earlier files again, the copy is only intact if the other
+// copies of the chain vouch for it. They must all have answered, must have lost nothing themselves,
+// and must have no higher seqno. A chain without replica slots has no witnesses, so its copy is
+// trusted.
 func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
@@ -65,8 +81,8 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	return result
 }
 
-// isDamaged reports whether a copy may have lost changes since the last poll,
-// regardless of other copies.
+// isDamaged reports whether a copy may have lost changes since the last poll, judging only by the
+// answer of its own node.
 func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	now := p.copy(key.VB, key.Node)
 	switch restart := p.restarts[key.Node]; {
@@ -75,9 +91,10 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// A copy that has been waiting for the other copies since an earlier start has taken no
-		// writes. The exception is an operator's promotion, which doesn't wait; it leaves a chain
-		// with only one member.
+		// The node may have crashed. But a copy that has been waiting for the other copies since an
+		// earlier start has taken no writes, so it had none to lose. The exception is a copy that
+		// an operator has promoted, because a promotion doesn't wait for the other copies. A
+		// promotion leaves a chain with only one member.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1
@@ -86,7 +103,9 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	}
 }
 
-// stopWaiting makes an undecided gap final, because the copies that it waited for may be gone.
+// stopWaiting makes an undecided gap final, so that the copy counts as having forgotten until it
+// has caught up. It is called when the chain changes, because the copies that could have disproved
+// the suspicion may be leaving.
 func (t *Tracker) stopWaiting(key Key) {
 	if gap := t.gaps[key]; gap.Undecided {
 		gap.Undecided = false

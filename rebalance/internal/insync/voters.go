@@ -18,7 +18,8 @@ import (
 // number of slots.
 func Majority(copies, slots int) bool { return copies > slots/2 }
 
-// Durable reports whether a topology allows durable writes.
+// Durable reports whether a topology allows durable writes: it has at least one chain, and the
+// members of each chain are a majority of its slots.
 func Durable(topology ...[]string) bool {
 	return len(topology) > 0 &&
 		!slices.ContainsFunc(topology, func(chain []string) bool { return !Majority(len(vbmap.Chain(chain).Members()), len(chain)) })
@@ -29,7 +30,8 @@ func Names(topology [][]string, node string) bool {
 	return slices.ContainsFunc(topology, func(chain []string) bool { return slices.Contains(chain, node) })
 }
 
-// Topology returns a chain with the slots of excluded replicas emptied.
+// Topology returns the topology for a chain: a copy of the chain in which the slots of excluded
+// replicas are empty. The active always stays.
 func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	topology := chain.Clone()
 	for i, node := range topology {
@@ -40,11 +42,12 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters stands for the copies that an older release may have removed from a chain. It is
-// not a valid node name, and [lists.Exclude] drops it.
+// unknownVoters is an entry in [facts].departed that stands for any copies that an older release
+// may have removed from the chain. It is not a valid node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
-// voters counts the voters of a vbucket. departed are those outside its chain.
+// voters counts the voters of a vbucket, and also returns those that are outside its chain. If
+// there may be unknown voters, it assumes one for each vacated slot.
 func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []string) {
 	for _, node := range chain.Members() {
 		if !t.gaps[Key{vb, node}].Excluded || slices.Contains(t.departed[vb], node) {
@@ -59,19 +62,20 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	return count, departed
 }
 
-// vacatedSlots counts the slots of chain that the topology may still assign to another copy. These
-// are the empty slots, and those of new replicas that haven't caught up. A replica that has caught
-// up must be in the topology, because every release sets the topology before it opens a new
-// replica's stream.
+// vacatedSlots counts the replica slots of a chain in which the topology may still have a former
+// member. These are the empty slots, and the slots of replicas that count as having forgotten,
+// which may be new. A new replica that has caught up must be in the topology, because every release
+// sets the topology before it opens that replica's stream.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
 		return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot
 	}))
 }
 
-// CheckEpoch must be called with the bucket's document before anything else. If an older release
-// has claimed the bucket since the facts were stored, it may have set any topology and shortened
-// any chain.
+// CheckEpoch must be called with the bucket's current document before any other method. It detects
+// whether an older release has claimed the bucket since the facts were stored. Such a release may
+// have set any topology, and may have removed any copy from its chain, without recording that. So
+// all excluded replicas then become voters again, and each vacated slot may have an unknown voter.
 func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	if doc.Epoch <= t.epoch {
 		return
@@ -85,9 +89,11 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	}
 }
 
-// BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch]
-// doesn't attribute the epoch to an older release. The epoch only has to be stored if a chain has a
-// vacated slot, an excluded replica or an undecided gap.
+// BeforeClaim must be called before this manager claims the bucket for a new epoch, so that
+// [Tracker.CheckEpoch] doesn't attribute that epoch to an older release.
+//
+// The epoch only has to be stored if CheckEpoch would otherwise change something for the next
+// manager. That is so if a chain has a vacated slot, an excluded replica or an undecided gap.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
@@ -98,15 +104,15 @@ func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	}
 }
 
-// BeforeMoves is [Tracker.BeforeClaim] for a rebalance, whose moves name all members of a chain in
-// their topologies.
+// BeforeMoves is like [Tracker.BeforeClaim], but for a rebalance. It also reinstates all excluded
+// replicas, because moves name all members of a chain in their topologies.
 func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.epoch, t.dirty = max(t.epoch, epoch), true
 	t.reinstateAll()
 }
 
 // reinstateAll makes all excluded replicas voters again, and discards the pending proofs. It also
-// makes undecided gaps final, because any chain may change.
+// makes undecided gaps final, because any chain may lose the copies that could have decided them.
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
@@ -115,8 +121,8 @@ func (t *Tracker) reinstateAll() {
 	}
 }
 
-// Reinstate makes the nodes in topology voters again. It must be called before the
-// topology is sent.
+// Reinstate makes all nodes that a topology names voters again, and abandons any attempt to exclude
+// one of them. It must be called, and the record stored, before the topology is sent.
 func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	for _, node := range lists.Exclude(slices.Concat(topology...)) {
 		if t.proofs[vb].excludes == node {
@@ -129,9 +135,12 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	}
 }
 
-// Rechained must be called before the map gets a new chain, except after a move. Copies that leave
-// stay voters, and those that join may be incomplete. Departures count even before tracking has
-// begun, because some actives may already serve clients.
+// Rechained records that a vbucket's chain is about to change. It must be called before the map
+// gets the new chain. Moves use [Tracker.Moved] instead.
+//
+// Voters that leave the chain stay voters. Replicas that join it count as having forgotten, because
+// they may be incomplete. Departures are recorded even before tracking has begun, because some
+// actives may already serve clients.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	if before.Equal(after) {
 		return
@@ -152,8 +161,8 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	}
 }
 
-// Moved records that a move has put chain into the map. All copies in the chain are up to date, and
-// no copy outside it is needed.
+// Moved records that a move has put a new chain into the map. The move has waited for all copies in
+// that chain, so they are in sync, and no write depends on a copy outside the chain any more.
 func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	for _, node := range chain {
 		t.closeGap(Key{vb, node})
@@ -165,17 +174,25 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof tracks the progress in proving that a vbucket's departed voters, and at most one
-// unresponsive replica, are out of its topology.
+// proof is an unfinished proof that copies are no longer voters of a vbucket, as in step 3 of the
+// package documentation. It covers all departed voters, and at most one unresponsive replica that
+// is to be excluded.
+//
+// The proof has two stages. First the active must report a topology without those copies. Then the
+// remaining voters must reach the seqno that the active had in that report.
 type proof struct {
-	// excludes is the replica being excluded, if any. sent is when the active accepted a topology
-	// without it.
+	// excludes is the replica that is to be excluded, or "" if the proof only concerns departed
+	// voters. The replica remains a voter until the proof is complete.
 	excludes string
-	sent     time.Time
-	// active is the node that has reported a topology without the departed and excluded copies, or
-	// "" if none has yet. seqno is the active's high seqno in that report.
+	// sent is when the active accepted a topology without that replica. Polls from before that time
+	// are ignored.
+	sent time.Time
+	// active is the node that has reported a topology without the copies in question. It is ""
+	// during the first stage. If another node becomes active, the second stage begins again.
 	active string
-	seqno  uint64
+	// seqno is the active's high seqno in that report. The copies in question can have confirmed no
+	// write beyond it.
+	seqno uint64
 }
 
 // prove advances the proof for a vbucket by one poll.
@@ -219,8 +236,8 @@ func (t *Tracker) exclude(key Key) {
 	t.setGap(key, gap)
 }
 
-// Proving reports whether another poll is likely to complete a proof, because only replicas that
-// are streaming have yet to catch up.
+// Proving reports whether another poll is likely to complete a proof. That is so if the proof is
+// only waiting for replicas to catch up, and all those replicas have their streams.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for vb, proof := range t.proofs {
 		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
@@ -236,15 +253,18 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 // failover needs the replica, because it may still be confirming writes.
 const excludeAfter = 10 * time.Second
 
-// NextTopology returns the topology for an active that serves clients while one of its replicas is
-// unresponsive. It also returns the replica that this topology newly omits, if any. ok is false if
-// no topology has to be sent.
+// NextTopology decides which topology an active needs while it serves clients, and one of its
+// replicas is unresponsive. The result ok is false if no topology has to be sent.
+//
+// A replica is left out once it has been unresponsive for [excludeAfter], provided that the other
+// copies are a majority. The result excludes names the replica that is newly left out, if there is
+// one. Pass it to [Tracker.Excluding] once the active has accepted the topology.
 func (t *Tracker) NextTopology(
 	now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies,
 ) (topology vbmap.Chain, excludes string, ok bool) {
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
-	// Only exclude a replica if all others keep up. Otherwise the proof would never complete, and
-	// durable writes would wait for the slow one.
+	// A replica is only excluded if all other replicas keep up. Otherwise the proof would never
+	// complete, and durable writes would have to wait for a replica that is behind.
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
 		return t.gaps[Key{vb, node}].Excluded ||
@@ -267,17 +287,22 @@ func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
 
-// staysExcluded reports whether a replica is still out of the topology. One that streams from its
-// active again is about to be reinstated.
+// staysExcluded reports whether an excluded replica still counts as out of the topology. It doesn't
+// if its active reports a topology that names it. Nor does it if it streams from its active again,
+// because it is then about to be put back.
 func (p *poll) staysExcluded(c member) bool {
 	active := p.copy(c.VB, c.active)
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
-// Dismiss excludes unresponsive replicas during the failover of the nodes in lost, whose topologies
-// can no longer be changed. confirmed comes from the replicas' agents, which have ended their
-// streams and report the seqno that each replica has confirmed. The replicas are only excluded if
-// an in-sync copy has every write that they have confirmed.
+// Dismiss lets a failover go ahead without replicas that don't answer. It concerns the vbuckets
+// whose actives are on the nodes in the argument lost. The usual proof is impossible for them,
+// because those actives can no longer be given a new topology.
+//
+// The argument confirmed comes from the agents of the unresponsive nodes. Each agent has ended the
+// streams into its node, and reports up to which seqno each replica may have confirmed writes. A
+// vbucket's unresponsive replicas are only excluded if a survivor that is in sync has reached all
+// those seqnos.
 func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
 	for name, seqnos := range confirmed {
 		most := workercmd.Confirmed{}
@@ -294,6 +319,8 @@ func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]wo
 	}
 }
 
+// dismiss is [Tracker.Dismiss] for one vbucket. If it excludes the unresponsive replicas, it also
+// gives a gap to each survivor that lacks some of the writes that those replicas have confirmed.
 func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers map[string]workercmd.Copies) {
 	silent := lists.Keep(survivors, func(node string) bool { _, answered := answers[node]; return !answered })
 	synced := lists.Keep(lists.Exclude(survivors, silent...), func(node string) bool { return t.inSync(Key{vb, node}) })
@@ -303,7 +330,9 @@ func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers 
 		seqno, known := t.node(node).confirmed[vb]
 		if gap.Excluded {
 			continue
-		} else if !known || gap.Forgot { // before a restart, it may have confirmed more than its agent knows
+		} else if !known || gap.Forgot {
+			// It is unknown what this replica has confirmed. If it has restarted, it may have
+			// confirmed more before the restart than its agent knows.
 			return
 		}
 		needed = max(needed, seqno)

@@ -11,45 +11,54 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long
-// time for an unresponsive node. But proof that a replica keeps up expires within seconds. So the
-// copies are also polled at a fixed interval, whatever else is running. The status uses these polls
-// too.
+// The janitor doesn't run during a rebalance or a maintenance window, and one of its runs may wait
+// a long time for an unresponsive node. But the proof that a replica keeps up expires within
+// seconds. So the copies are also polled at a fixed interval, whatever else is running. This file
+// evaluates those polls, and summarises them for the cluster's status.
 
-// watched is the result of the last poll passed to [Tracker.Watch]. Its maps are never
-// changed in place.
+// watched is the result of the last poll that was passed to [Tracker.Watch]. Clones of the tracker
+// share its maps, so these are never changed in place.
 type watched struct {
 	at time.Time
 	// missed are the nodes that didn't answer in time.
 	missed []string
-	// streamless are the replicas without a stream.
+	// streamless has the replicas that had no stream, although their active served clients. Such a
+	// replica only gets a gap if the next poll finds no stream either.
 	streamless map[Key]bool
-	// actives are the copies that the map named as active.
+	// actives describes the copies that the map named as active, if their nodes answered.
 	actives map[Key]watchedActive
-	// uneventful is the last poll if judging it has changed nothing, and otherwise nil: see
-	// steady.go.
+	// uneventful is the last poll that was judged, if judging it has changed nothing. Otherwise it
+	// is nil. See steady.go.
 	uneventful *Poll
 }
 
+// watchedActive is what the polls have shown about a copy that should be active.
 type watchedActive struct {
-	// state is "missing" if the node refuses clients. refusedAt is then the time of the poll.
+	// state is the copy's state, or "missing" if its node refuses clients. In that case refusedAt
+	// is the time of the poll, and otherwise it is zero.
 	state     mcbp.VBucketState
 	refusedAt time.Time
-	// prepared is the copy's prepared seqno when it was first seen active. Only a higher seqno is
-	// sure to belong to a durable write.
+	// prepared is the copy's prepared seqno when it was first seen to be active. That seqno may
+	// just be the end of the backfill that built the copy. Only a higher prepared seqno is sure to
+	// belong to a durable write.
 	prepared uint64
-	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it
-	// anyway, if their confirmations are slow.
+	// stuck means that a durable write has been waiting for its confirmations for longer than
+	// [maxLag]. The replicas may have the write all the same, if only their confirmations are slow.
 	stuck bool
-	// unheard is a node whose link hangs, in the chain that a move has added to the topology. It is
-	// empty if there is none.
+	// unheard is only set during a move that has added its new chain to the topology. It names a
+	// node of that chain that has heard nothing from the active for longer than [maxLag], so that
+	// its link seems to hang. It is empty if there is no such node.
 	unheard string
 }
 
-// Watch evaluates a poll that may have overlapped with other operations. It only judges the
-// replicas of actives that serve clients, and leaves restarts and proofs to [Tracker.Observe].
-// latest is the map after the poll. stale means that the facts have changed during the poll, so
-// that the answers only count as signs of life.
+// Watch evaluates a poll that may have overlapped with other operations. It only opens and closes
+// the gaps of replicas whose actives serve clients. It leaves restarts and the proofs about voters
+// to [Tracker.Observe].
+//
+// The argument asked lists the nodes that were polled. The argument latest is the map as it was
+// after the poll; vbuckets whose chains have changed are skipped. The argument stale means that the
+// facts have changed during the poll. The answers may then be older than the facts, so they only
+// count as signs of life.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
@@ -85,8 +94,9 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 			if !p.isStreaming(c) {
 				streamless[c.Key] = true
 			}
-			// A stream may be missing for a moment: a move replaces it, or its active has died just
-			// after answering.
+			// A replica without a stream is only judged if the previous poll found none either. A
+			// stream may be missing for a moment because a move is replacing it, or because its
+			// active has died just after answering.
 			if p.isStreaming(c) || t.watched.streamless[c.Key] {
 				t.watchReplica(p, c)
 			}
@@ -128,11 +138,13 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 		return
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
-	case gap.Excluded && !Names(active.Topology, c.Node): // the janitor has to put it back into the topology first
+	case gap.Excluded && !Names(active.Topology, c.Node):
+		// Closing the gap would make the replica a voter, so the janitor has to put it back into
+		// the topology first.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// If the replica has only caught up in memory, a crash would reopen the gap, so move
-		// savedUntil back.
+		// If the replica has only caught up in memory, a crash would reopen the gap. So the node
+		// can only be trusted to have the changes on disk that are older than the gap.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
@@ -141,8 +153,8 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	t.goals[c.Key] = active.HighSeqno
 }
 
-// MissedPoll reports whether a node has answered neither the last poll of [Tracker.Watch] nor a
-// later one.
+// MissedPoll reports whether a node has missed the last poll of [Tracker.Watch], and no later poll
+// has found it admitting clients.
 func (t *Tracker) MissedPoll(node string) bool {
 	return slices.Contains(t.watched.missed, node) && !t.latest(node).at.After(t.watched.at)
 }
@@ -154,13 +166,14 @@ func (t *Tracker) Refused(node string, at time.Time) { t.node(node).refused = at
 // refuses reports whether a node has refused clients since it was last seen to admit them.
 func (t *Tracker) refuses(node string) bool { return t.latest(node).at.Before(t.node(node).refused) }
 
-// Served reports whether a copy was active when its node last admitted clients.
+// Served reports whether a copy was active at the last poll at which its node admitted clients.
 func (t *Tracker) Served(key Key) bool {
 	return t.latest(key.Node).copies[key.VB].State == mcbp.VBucketActive
 }
 
-// Seqnos returns the high seqno that each copy in chain had when its node last served clients. It
-// omits the copies that this manager has never seen.
+// Seqnos returns the high seqno of each copy in a chain, by node. The seqnos are from the last poll
+// of [Tracker.Observe] at which the node admitted clients. Copies that this manager has never seen
+// in such a poll are left out.
 func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 	seqnos := map[string]uint64{}
 	for _, node := range chain.Members() {
@@ -175,21 +188,23 @@ func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 type Safety struct {
 	// Losses lists the changes that may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
-	// OutOfSync counts the vbuckets with a replica that is not in sync, or lacks fresh proof that
-	// it keeps up. Lag counts the changes that replicas had yet to receive.
+	// OutOfSync counts the vbuckets with a replica that is not in sync, or that lacks fresh proof
+	// that it keeps up.
 	OutOfSync int
-	Lag       uint64
+	// Lag is the total number of changes that the replicas had yet to receive.
+	Lag uint64
 	// Refilling are the nodes with a replica that is new or has lost data, and is catching up.
 	Refilling []string
-	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the
-	// copy in active state. NotDurable counts the other vbuckets whose active node is up, but that
-	// can't take durable writes.
+	// Dead counts the vbuckets that serve no clients although their active's node is up: the node
+	// refuses clients, or its copy isn't in the active state. NotDurable counts the vbuckets that
+	// do serve clients, but have too few working copies for durable writes.
 	Dead, NotDurable int
-	// AwaitingDisk counts the vbuckets that have a majority, but whose durable writes wait for a
-	// replica's disk, by the replica's node.
+	// AwaitingDisk counts the vbuckets that have enough copies for a majority, but whose durable
+	// writes have to wait for a replica's disk. Each vbucket is counted under the node of the first
+	// such replica.
 	AwaitingDisk map[string]int
-	// Lagging has, for each producer, the first stream whose replica has been behind for [longLag]
-	// or whose link seems slow.
+	// Lagging has one example of a bad stream for each producer that has any. A stream is bad if
+	// its replica has been behind for [longLag], or if its link seems to be slow or to hang.
 	Lagging []vbmap.Stream
 	// Unpolled are the nodes that are up, but have missed the last poll.
 	Unpolled []string
@@ -257,7 +272,9 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 			if (len(gaps) == 0 && slow(node)) || (behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= longLag) {
 				s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}
-			if vbCopy, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet
+			if vbCopy, seen := t.latest(node).copies[vb]; seen {
+				// A copy that a move has just built is not in its node's snapshot yet, and adds no
+				// lag.
 				s.Lag += high - min(high, vbCopy.HighSeqno)
 			}
 		}
@@ -276,17 +293,21 @@ func (t *Tracker) isActiveDown(key Key) bool {
 		return latest.at.Before(watched.refusedAt)
 	case latest.copies == nil:
 		return false
-	case state == mcbp.VBucketDead: // it must have been seen twice, because a takeover may have been in progress
+	case state == mcbp.VBucketDead:
+		// The old active is dead for a moment in every takeover, so it takes two polls to be sure.
 		return len(snapshots) > 1 && snapshots[len(snapshots)-2].copies[key.VB].State == mcbp.VBucketDead
 	default:
 		return state != mcbp.VBucketActive && named && watched.state == state
 	}
 }
 
-// awaitsDisk reports whether a replica has received a durable write, but has neither confirmed nor
-// persisted it, although its active had already decided that write at an earlier poll. Such a
-// replica confirms no later write either. This is normal after a backfill, until the backfill is on
-// disk. A write that has been undecided for [maxLag] counts too: an inherited one never times out.
+// awaitsDisk reports whether a replica confirms no durable writes because it is waiting for its
+// disk. That is normal after a backfill, until the backfill is on disk.
+//
+// The sign is a durable write that the replica has received, but has neither confirmed nor
+// persisted, although the active had already committed or aborted it at an earlier poll. Such a
+// replica confirms no later write either. A write that is still pending after [maxLag] counts too,
+// because an inherited write never times out.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]
@@ -301,8 +322,9 @@ func (t *Tracker) awaitsDisk(c member) bool {
 }
 
 // slowLink reports whether a replica's agent measures a lag above [maxLag]. The agent polls the
-// active over the same route as the stream, so this works even without writes. It is false if
-// either copy has just changed state, because the agent may not have polled the new active yet.
+// active over the same route as the stream, so it notices a slow link even if there are no writes.
+// The result is false if either copy has just changed its state, because the agent may not have
+// polled the new active yet.
 func (t *Tracker) slowLink(c member) bool {
 	steady := func(node string, state mcbp.VBucketState) bool {
 		return !slices.ContainsFunc(t.node(node).snapshots, func(s snapshot) bool { return s.copies[c.VB].State != state })
