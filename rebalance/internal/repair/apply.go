@@ -18,26 +18,36 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// phases carries out decisions in order: close streams everywhere, set states and delete copies,
-// then open streams. A node that fails in one phase is skipped in the next, and so is every vbucket
-// that depends on it.
+// phases carries out the decisions of one round in three phases: it closes streams on all nodes,
+// then sets states and deletes copies, and then opens streams. A node that fails in one phase is
+// skipped in the later phases, and so is every vbucket that depends on that node.
 type phases struct {
 	*poll
 	decisions []Decision
-	// retained are the streams that the first phase keeps open, by node.
+	// retained has the streams that the first phase keeps open. For each node, it maps a vbucket to
+	// the stream's producer. Every later [workercmd.ApplyStates] must list them again, because that
+	// command closes all streams that it doesn't list.
 	retained map[string]map[uint16]string
-	broken   engineconn.Failed
+	// broken has the nodes on which a phase has failed. It is unknown which parts of the failed
+	// command have taken effect there.
+	broken engineconn.Failed
 	// opened are the restarted nodes on which [phases.admit] has admitted clients.
 	opened []string
-	// refused are the restarted nodes that have refused admission for good.
+	// refused are the restarted nodes that [phases.admit] couldn't admit, because their
+	// incarnations permanently refuse it: see refused.go.
 	refused []string
-	// defers makes [phases.setStates] leave some promotions to [phases.promoteDeferred].
+	// defers makes [phases.setStates] put off the promotions that depend on whether a restarted
+	// node can be admitted. The caller must then call [phases.promoteDeferred]: see deferred.go.
 	defers bool
-	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
+	// streamTimeout is how long to wait for streams to open, before leaving them to open in the
+	// background. 0 means that the whole command is waited for. See
+	// [workercmd.OpenStreams].Patience.
 	streamTimeout time.Duration
-	// closeOnlyIfNeeded skips nodes that have no stream to close, which saves a round trip.
+	// closeOnlyIfNeeded makes the first phase skip the nodes that have no stream to close, which
+	// saves a round trip.
 	closeOnlyIfNeeded bool
-	// awaitsPromotions lets the promotions in other buckets go before this one's topologies.
+	// awaitsPromotions makes each node wait for the promotions in other buckets before it sets this
+	// bucket's topologies: see apply_order.go.
 	awaitsPromotions bool
 }
 
@@ -45,9 +55,9 @@ func (p *poll) phases(decisions []Decision) *phases {
 	return &phases{poll: p, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
-// closeStreams closes the unwanted streams. It must be the first phase: an engine that has lost its
-// copy is about to get an empty one, and a stream restored from the empty copy would roll its
-// consumer back to zero.
+// closeStreams closes the unwanted streams. It must be the first phase, because the next phase may
+// give an empty active to an engine that has lost its copy. If a replica's worker then restored its
+// old stream from that engine, the replica would be rolled back to zero.
 func (p *phases) closeStreams(ctx context.Context) {
 	for _, node := range p.ready {
 		p.retained[node] = map[uint16]string{}
@@ -75,8 +85,9 @@ func (p *phases) retainsAll(node string) bool {
 	return answered
 }
 
-// retain marks the streams that d asks for as retained. If the vbucket is held, it marks the
-// streams that are up or being restored.
+// retain adds the streams of one vbucket to those that stay open. Normally these are the streams
+// that the decision asks for. A held vbucket keeps the streams that are up or being restored,
+// except those into a copy that may be stale.
 func (p *phases) retain(d Decision) {
 	if d.Hold == nil {
 		for _, s := range d.Streams {
@@ -96,11 +107,15 @@ func (p *phases) retain(d Decision) {
 		} else if producer, wanted := answer.Wanted[d.VB]; wanted {
 			retained[d.VB] = producer
 		} else if chain := p.doc.Map[d.VB]; !answered && slices.Contains(chain.Replicas(), node) {
-			retained[d.VB] = chain.Active() // keep the stream, so that it resumes when the node returns
+			// The node hasn't answered, but it should have this stream. Keep the stream, so that it
+			// resumes when the node returns.
+			retained[d.VB] = chain.Active()
 		}
 	}
 }
 
+// setStates is the second phase. It carries out the decisions' actions, with one batch for each
+// node.
 func (p *phases) setStates(ctx context.Context) {
 	commands := map[string]*workercmd.ApplyStates{}
 	for _, node := range p.ready {
@@ -135,11 +150,15 @@ func (p *phases) setStates(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// rememberPromotions records the seqno at which each copy was promoted, if some of its data was not
-// yet on disk. It skips a copy that has less data by now: its engine has restarted with only the
-// persisted data, so the engine's own failover log is correct.
+// rememberPromotions records the seqno at which each copy was promoted, if some of the copy's data
+// was not on disk yet. The engine's failover log then has too low a seqno for the new branch: see
+// [Promotions].
 //
-// An ephemeral copy counts as persisted, but engine 7.6 always begins its new branch at seqno 0.
+// It skips a copy that has less data now than in the poll. That copy's engine has restarted with
+// only the persisted data, so its own failover log is correct.
+//
+// An ephemeral copy is reported as fully persisted, but engine 7.6 always begins its new branch at
+// seqno 0. So here it counts as having nothing on disk.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	hasNoDisk := p.MayBeEphemeral != nil && p.MayBeEphemeral(ctx, p.bucket)
@@ -153,7 +172,8 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 			promoted = append(promoted, s.VB)
 		}
 	}
-	histories, _ := p.readHistories(ctx, node, promoted) // without a record, the engine's own log is used
+	// An error is ignored. Nothing is remembered then, and the engine's own log is used as it is.
+	histories, _ := p.readHistories(ctx, node, promoted)
 	for i, vb := range promoted {
 		if history := histories[i]; len(history.Entries) > 0 && history.High >= copies[vb].Complete {
 			p.promotions.Remember(p.bucket, vb, kv.FailoverEntry{UUID: history.Entries[0].UUID, Seqno: copies[vb].Complete})
@@ -161,13 +181,14 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 	}
 }
 
-// openStreams opens the streams that the decisions ask for. It skips vbuckets that involve a node
-// on which an earlier phase has failed: that node's copy may still be active, and must not get a
-// stream.
+// openStreams is the last phase, and opens the streams that the decisions ask for. It skips the
+// vbuckets that involve a node on which an earlier phase has failed, because that node's copy may
+// still be active, and an active must not get a stream.
 //
-// An active may have been killed since the copies were compared, and have come back with less data
-// than its replicas. So the first attempt rolls no copy back. openStreams reports whether a stream
-// was refused for that reason: then the copies must be compared again.
+// An active may have been killed since the copies were compared, and may have come back with less
+// data than its replicas. So the first attempt to open a stream isn't allowed to roll a copy back.
+// openStreams reports whether a stream was refused for that reason. The caller then has to compare
+// the copies again, and only the next attempt may roll the copy back.
 func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	wanted := map[string]*streams{}
 	for _, d := range p.decisions {
@@ -209,7 +230,8 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 			p.result.Streams += into.opened - len(into.refused)
 		}
 		for _, vb := range into.refused {
-			if p.result.Held[vb] != nil { // the copies haven't been compared
+			if p.result.Held[vb] != nil {
+				// The copies of a held vbucket haven't been compared, so none may be rolled back.
 				continue
 			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
@@ -218,16 +240,21 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	return refused
 }
 
-// mayConnect reports whether a node can have streams. Replications wait for a restarted node until
-// it admits clients.
+// mayConnect reports whether streams from or to a node may be opened. The node must be prepared for
+// the epoch, and must not be known to refuse clients. A replication with a restarted node would
+// only wait until that node admits clients.
 func (p *phases) mayConnect(node string) bool {
 	answer, answered := p.answers[node]
 	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
-// streamsOf returns the streams to open for a vbucket. If the vbucket is held for an unresponsive
-// replica, it returns the streams of the other replicas, but only of those with a newly started
-// worker. Existing workers restore their streams by themselves.
+// streamsOf returns the streams to open for a vbucket. Normally these are the streams of its
+// decision.
+//
+// A vbucket that is held because one replica doesn't answer has no streams in its decision, but its
+// other replicas should keep replicating. A running worker restores its streams by itself. So
+// streamsOf only returns the streams of replicas whose workers don't know that they should have
+// one, because they have just been started.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -246,10 +273,11 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 
 // streams holds the streams that one node should have, as maps from vbucket to producer.
 type streams struct {
-	// Streams in resume must not roll a copy back. Those in open may, if the producer has been up
-	// since before the copies were compared.
+	// The streams in the field resume must not roll a copy back. The streams in the field open may
+	// do so, provided that their producer has been up since before the copies were compared.
 	resume, open map[uint16]string
-	// refused are the resumed streams that would have rolled a copy back.
+	// refused lists the vbuckets whose streams the worker has refused, because they would have
+	// rolled a copy back.
 	refused []uint16
 	// opened counts the streams that were not up before.
 	opened int
@@ -297,8 +325,9 @@ func (p *phases) involvesBroken(d Decision) bool {
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })
 }
 
-// mayStream reports whether a node that has failed in an earlier phase may still have a stream of
-// d's vbucket, or is involved in d.
+// mayStream reports whether a decision must not be carried out, because of a node that has failed
+// in an earlier phase. Either that node may still have a stream of the vbucket that should have
+// been closed, or the decision involves the node.
 func (p *phases) mayStream(d Decision) bool {
 	for node := range p.broken {
 		_, up := p.answers[node].Streams[d.VB]
@@ -310,10 +339,11 @@ func (p *phases) mayStream(d Decision) bool {
 	return p.involvesBroken(d)
 }
 
-// admit admits clients on restarted servers, which refuse them at first. If such a server has the
-// active copy of a vbucket that could not be decided or repaired, that copy is first set to dead:
-// it may be outdated, and writes to it would be lost. Its data is kept, and a later decision makes
-// that copy or another one active.
+// admit admits clients to the restarted servers, which refuse them at first.
+//
+// Such a server may have the active copy of a vbucket that is held, or that could not be repaired.
+// That copy is first set to dead, because it may be outdated, and writes to it would then be lost.
+// Its data is kept, and a later decision makes either that copy or another one active.
 func (p *phases) admit(ctx context.Context) {
 	refusing := map[string][]uint16{} // servers that refuse clients, with the copies to make dead
 	for node, answer := range p.answers {
@@ -327,7 +357,8 @@ func (p *phases) admit(ctx context.Context) {
 			case p.answers[node].Copies[d.VB].State != mcbp.VBucketActive:
 			case d.Hold != nil, p.mayStream(d):
 				refusing[node] = append(undecided, d.VB)
-			case d.Again: // the next round decides
+			case d.Again:
+				// The next round may still demote this copy, so its node isn't admitted yet.
 				delete(refusing, node)
 			}
 		}
@@ -349,8 +380,10 @@ func (p *phases) admit(ctx context.Context) {
 	p.refused = lists.Keep(p.ready, func(node string) bool { return errors.Is(failed[node], errAdmissionRefused) })
 }
 
-// awaitedAdmission reports whether the next round can do more, now that nodes were admitted: it
-// can delete stale replicas, or put those that had refused admission back into their topologies.
+// awaitedAdmission reports whether this round has admitted a node, and another round can do more
+// because of that. The next round can delete stale replicas, which is only done while their active
+// serves clients. Or it can put the replicas of a node that had refused admission back into their
+// topologies.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
 	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0
@@ -358,7 +391,8 @@ func (p *phases) awaitedAdmission() bool {
 
 // admitOn makes the undecided copies on a node dead, and then admits clients there.
 func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) error {
-	if err := p.silent[node]; err != nil { // the decisions have ignored its copies, and one may be a second active
+	if err := p.silent[node]; err != nil {
+		// The decisions have ignored this node's copies, and one of them may be a second active.
 		return err
 	}
 	if len(undecided) > 0 {

@@ -11,16 +11,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Half of a failover's work is to give new topologies to actives that already serve clients. So
-// each node first promotes its copies, in all buckets.
+// A failover gives each surviving node two kinds of work. The node promotes the replicas whose
+// actives are lost, and it gives new topologies to the actives that have lost a replica. The
+// topologies are half of the work, but they are less urgent, because those actives already serve
+// clients. So each node first promotes its copies, in all buckets, and only then sets the
+// topologies.
 
 // promotionTimeout is how long a bucket's topologies wait for the promotions in other buckets. It
 // is short, because durable writes may be waiting for those topologies.
 const promotionTimeout = time.Second
 
-// pendingPromotions knows on which nodes the running failovers have yet to promote copies.
+// pendingPromotions knows on which nodes the running failovers of all buckets have yet to promote
+// copies. It is safe for concurrent use.
 type pendingPromotions struct {
-	// ended maps each [bucketNode] to a channel that is closed after its promotions.
+	// ended has a channel for each [bucketNode] with pending promotions. The channel is closed and
+	// removed when they are over.
 	ended sync.Map
 }
 
@@ -54,7 +59,9 @@ func (p *pendingPromotions) await(ctx context.Context, node string) {
 	}
 }
 
-// applyInOrder sends c to a node, with the changes of state before those that only set a topology.
+// applyInOrder sends a command to a node. It puts the entries that change a copy's state before the
+// entries that only set a topology. In a failover, it sends those two parts separately, and waits
+// for the promotions of other buckets in between.
 func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.ApplyStates) error {
 	var states, topologies []workercmd.CopyState
 	for _, s := range c.States {
@@ -71,7 +78,9 @@ func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.Appl
 	}
 	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
 	p.promoting.remove(p.bucket, node)
-	if errors.As(err, new(*dcp.ApplyError)) { // as within one command, the other states are still tried
+	if errors.As(err, new(*dcp.ApplyError)) {
+		// Only some vbuckets have failed. Do what the worker does within a single command: still
+		// try the remaining states, but delete no copy.
 		c.Delete = nil
 	} else if err != nil {
 		return err

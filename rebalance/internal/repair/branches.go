@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// beginBranches starts a new history branch in one active copy on each node that is about to be
-// admitted after a clean stop. Otherwise, if nobody wrote to the node, its next start could not be
-// told apart from a restore of its current files: see insync/unchanged.go.
+// beginBranches starts a new branch in one active on each node that is about to be admitted after a
+// clean stop. Without it, a node to which nobody writes would have the same data and branches at
+// its next start. That would look as if its current files had been put back, and its copies would
+// have to wait for the other nodes: see insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {
@@ -26,8 +27,10 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether d's vbucket needs no repair, and its active's node needs a new history
-// branch. Engines start a branch at the last complete snapshot on disk, so the active must have no
+// mayBranch reports whether the active of a decision's vbucket is a suitable copy for
+// [phases.beginBranches]. Its node must need a new branch, and the vbucket must need no repair.
+//
+// An engine starts a branch at the last complete snapshot on disk. So the active must also have no
 // changes after that snapshot, or its replicas would be rolled back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()

@@ -20,7 +20,8 @@ import (
 
 // Options configures a single repair run.
 type Options struct {
-	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
+	// OnlyIfNeeded makes the run first check whether there is anything to repair. If there isn't,
+	// the run takes no epoch, and changes neither the map nor any copy.
 	OnlyIfNeeded bool
 	// AwaitStart, if set, is called before the run takes an epoch. It may block, to stagger the
 	// repairs of several buckets.
@@ -28,18 +29,21 @@ type Options struct {
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
 	// That data is saved first.
 	Discard []string
-	// MustSave keeps the copies on the nodes in Discard if saving is not set up for their node.
-	// Without it, such copies are deleted unsaved.
+	// MustSave says what happens to a diverged copy on a node in Discard, if the saving of changes
+	// is not set up for that node. If MustSave is set, the copy is kept and the run fails.
+	// Otherwise the copy is deleted without being saved.
 	MustSave bool
-	// Replaced is as in [Case].
+	// Replaced lists the nodes that were failed over earlier: see [Case].Replaced.
 	Replaced []string
-	// ConnectTimeout is as in [workercmd.OpenStreams].
+	// ConnectTimeout, unless it is 0, is how long the run waits for a replication to connect. After
+	// that, the run reports the problem, and the replication keeps trying in the background.
 	ConnectTimeout time.Duration
 }
 
-// maxRounds limits the rounds of a run. Two rounds are normal when a second active has to be
-// demoted, or a new active promoted, before the rest is repaired. Saving, deleting and recreating a
-// restarted active's copy each take one more round, and so does deleting a stale copy.
+// maxRounds limits the rounds of a run. Two rounds are normal if a second active has to be demoted,
+// or a new active promoted, before the rest can be repaired. A restarted active that has diverged
+// takes three more rounds: to save its changes, to delete its copy, and to create the new copy.
+// Deleting a stale copy takes one more too.
 const maxRounds = 8
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
@@ -69,6 +73,7 @@ func (r *run) open(ctx context.Context) bool {
 	return r.check(err) && r.check(r.Maps.Check(ctx, r.doc, nil))
 }
 
+// repair does the work of [Repairer.Bucket], once the run has its epoch.
 func (r *run) repair(ctx context.Context) {
 	_ = r.start(ctx, r.doc.Servers)
 	r.createAgain(ctx)
@@ -86,9 +91,11 @@ func (r *run) repair(ctx context.Context) {
 	r.end(ctx)
 }
 
-// needsNoRepair reports whether there is nothing to repair. It records gaps only if all copies
-// match the map: otherwise a node may have been given another node's files, which only a full round
-// detects.
+// needsNoRepair polls the servers, and reports whether there is nothing to repair.
+//
+// It only passes the poll to the tracker if all copies match the map. Otherwise a node may have
+// been given another node's files, and the tracker would record wrong gaps. Only a full round
+// checks for that.
 func (r *run) needsNoRepair(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
@@ -109,7 +116,9 @@ func (r *run) needsNoRepair(ctx context.Context) bool {
 		}
 		record.matched.Store(in.Keep())
 	}
-	if r.known.ActiveHasGap(r.doc.Map) { // that must be reported as a possible loss
+	if r.known.ActiveHasGap(r.doc.Map) {
+		// An active may lack changes. It takes a full round to replace that active, or to report
+		// the possible loss.
 		return false
 	}
 	if r.known.Proving(r.doc.Map, answers) {
@@ -144,8 +153,9 @@ func topologiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool
 	return true
 }
 
-// createAgain creates the bucket on servers that answer but don't have it, because they came back
-// with an empty disk. After that, their copies are handled like any other missing copy.
+// createAgain creates the bucket on the servers that answer but don't have it, for example because
+// they came back with an empty disk. After that, their copies are handled like any other missing
+// copy.
 func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
 	bucketless := lists.Keep(slices.Sorted(maps.Keys(failed)), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
@@ -156,8 +166,8 @@ func (r *run) createAgain(ctx context.Context) {
 	_, _ = r.each(bucketless, "creating the bucket again", func(node string) error { return r.Workers.Create(ctx, r.bucket, node) })
 }
 
-// round queries the nodes, decides and repairs once. It reports whether another round
-// could do more.
+// round polls the nodes, decides on each vbucket, and carries out the decisions. It reports whether
+// another round could do more. The argument first is set for the first round of a run.
 func (r *run) round(ctx context.Context, first bool) (again bool) {
 	l := r.poll(ctx, r.ready)
 	if !r.check(r.Maps.Check(ctx, r.doc, l.answers)) || !r.check(r.observe(ctx, l.asked, l.answers)) {
@@ -200,14 +210,18 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	p.promoteDeferred(ctx)
 	again = again || p.awaitedAdmission()
 	p.exclude(ctx)
-	if first && again && len(p.broken) == 0 { // clients are waiting for the next round, which a hung link would delay
+	if first && again && len(p.broken) == 0 {
+		// Leave the streams to the next round. Clients may be waiting for that round, and a stream
+		// over a hung link would delay it.
 		return true
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	return refused || (again && len(p.broken) == 0) // refused streams involve no broken node
+	// After a node has failed, another round is only worthwhile for refused streams, because these
+	// never involve that node.
+	return refused || (again && len(p.broken) == 0)
 }
 
 // decideAll makes a decision for each vbucket, reading failover logs as needed.
@@ -226,7 +240,8 @@ func (p *poll) decideAll(ctx context.Context) []Decision {
 	return decisions
 }
 
-// divergence returns how far the copy on each of nodes has diverged from the active.
+// divergence returns how far the copies on the given nodes have diverged from the active that a
+// decision has chosen.
 func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	copies := p.caseOf(d.VB).Copies
 	active := copies[d.Chain.Active()]
@@ -239,12 +254,13 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	return all
 }
 
-// end releases the bucket. If nothing is left to repair, it also clears the last rebalance's target
-// map and the markers of discarded copies.
+// end ends a repair, and releases the bucket's workers. If nothing is left to repair, it also
+// clears the target map of the last rebalance, and the marks that package diverged has stored for
+// discarded copies.
 func (r *run) end(ctx context.Context) {
-	// Poll again after a change. Unless the tracker has seen the new actives, a clean shutdown of
-	// their engine would look like a crash. And once clients are admitted, a replica without a
-	// stream falls behind.
+	// Poll again if the run has changed states or admitted clients, for two reasons. Until the
+	// tracker has seen the new actives, a clean stop of their engine would look like a crash. And
+	// once clients are admitted, a replica without a stream falls behind, which has to be recorded.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
@@ -276,7 +292,9 @@ func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 func (p *poll) resume(ctx context.Context) {
 	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
 	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
-		for _, d := range sound { // an interrupted failover may have excluded a replica that is still in the topology
+		// An interrupted failover may have excluded a replica that is still in the topology. Once
+		// that replica has a stream it confirms writes, so it must be a voter again first.
+		for _, d := range sound {
 			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}
 	})) {
@@ -284,8 +302,9 @@ func (p *poll) resume(ctx context.Context) {
 	}
 }
 
-// needsRepair reports whether a vbucket needs more than streams. Leftover copies don't matter, and
-// neither does an excluded replica.
+// needsRepair reports whether a vbucket needs more than its streams, so that [Repairer.Resume] has
+// to skip it. Two flaws don't count: a leftover copy outside the chain, and a topology that only
+// differs from the chain in leaving out members, such as an excluded replica.
 func (p *poll) needsRepair(d Decision) bool {
 	chain := p.doc.Map[d.VB]
 	matters := func(a Action) bool {

@@ -1,6 +1,3 @@
-// Package repair carries out janitor runs and failovers on one bucket. It polls the nodes, asks
-// package insync which changes each copy may be missing, lets [Decide] or [DecideFailover] choose
-// each vbucket's chain, and changes the store and the copies accordingly.
 package repair
 
 import (
@@ -15,27 +12,35 @@ import (
 type Decision struct {
 	VB uint16
 	// Hold is the reason why the vbucket must not be changed, or nil. If it is set, Chain is the
-	// current chain, the fields after Chain are empty, and open streams stay open.
+	// current chain, and all fields after Chain are empty. The vbucket's open streams then stay
+	// open.
 	Hold *Hold
-	// Chain must be stored in the map before any action is carried out. It is as long as the
-	// current chain.
+	// Chain is the chain that the vbucket should have. It has as many slots as the current chain.
+	// It must be stored in the map before any action is carried out.
 	Chain vbmap.Chain
-	// Actions are carried out before Streams are opened. There is at most one per node, and they
-	// are sorted by node. It is safe to run them in any order, concurrently, or only some of them.
-	// Streams that are not in Streams must be closed first.
+	// Actions are the changes to the vbucket's copies. There is at most one for each node, and they
+	// are sorted by node. Before the first action, the caller must close all streams of the vbucket
+	// that are not listed in Streams. It is then safe to run the actions in any order,
+	// concurrently, or only some of them.
 	Actions []Action
-	// Streams are the replica streams to open once all actions have succeeded.
+	// Streams are the streams that the replicas should have. They may only be opened once all
+	// actions have succeeded.
 	Streams []vbmap.Stream
-	// Again means that there is more to do: carry this out, query the nodes again, and
-	// decide again.
+	// Again means that the decision is only a first step. The caller has to carry it out, poll the
+	// nodes again, and ask for another decision.
 	Again bool
-	// Kept lists nodes whose copies are not needed but have data that the active lacks.
+	// Kept lists the nodes whose copies are outside the chain, but are not deleted, because they
+	// have data that the active lacks.
 	Kept []string
-	// Discarded lists nodes whose copies are deleted although they have data that the active lacks:
-	// either the caller has allowed this, or the data was written before the node was admitted.
+	// Discarded lists the nodes whose copies are deleted although they have data that the active
+	// lacks. Either the caller has allowed that, or the data consists of changes that a restarted
+	// engine made before it was admitted. The caller has to save that data before it carries out
+	// the decision.
 	Discarded []string
-	// Stale lists the replicas and reserved nodes whose copies must be rebuilt: see
-	// decision_stale.go. Actions delete the replicas, and moves delete the others.
+	// Stale lists the nodes whose copies must be rebuilt from scratch: see decision_stale.go. If
+	// such a node is a replica in Chain, it gets no stream, and an action deletes its copy once the
+	// active serves clients. Otherwise the node is one of [Case].Reserved, and the move that needs
+	// the copy deletes it.
 	Stale []string
 }
 
@@ -51,19 +56,26 @@ type Action struct {
 	// State is the copy's new state. [mcbp.VBucketMissing] deletes it; any other creates it if
 	// there is none.
 	State mcbp.VBucketState
-	// Topology is the chain that durable writes to a new active must wait for.
+	// Topology is the topology that the copy gets. It is only set if State is "active".
 	Topology [][]string
 }
 
-// Decide returns the changes that bring the copies in line with the map. An active copy overrides
-// the map, because a completed takeover must not be undone; the map overrides everything else. If
-// the changes could lose data, the vbucket is held.
+// Decide returns the changes that bring the copies of a vbucket in line with the map. If the map
+// and the copies disagree about the active, the active copy wins and the chain is changed, because
+// a completed takeover must not be undone. In everything else the map wins. If the changes could
+// lose data, the vbucket is held.
 //
-// Even if only some of the actions are carried out, there is at most one active, unless there were
-// several before. A copy with data that the active lacks is deleted in only three cases: the data
-// consists of plain writes that the active itself had and lost, it consists of durable writes that
-// never succeeded, or the copy may be discarded. Once everything has been carried out and Again is
-// not set, deciding again gives the same chain and no actions.
+// Decide makes three guarantees. First, even if only some of the actions are carried out, there is
+// at most one active, unless there were several before.
+//
+// Second, a copy with data that the active lacks is only deleted in these cases:
+//
+//   - The data consists of plain writes that the active itself once had, and has lost.
+//   - The data consists of durable writes that never succeeded.
+//   - The copy is listed in [Decision].Discarded.
+//
+// Third, once a decision without Again has been carried out in full, deciding again gives the same
+// chain and no actions.
 func Decide(c Case) Decision {
 	v := newView(c)
 	decision, hold := v.decide(c.Unfenced)
@@ -82,7 +94,7 @@ func (v *view) decide(unfenced []string) (Decision, *Hold) {
 	actives := v.inState(mcbp.VBucketActive)
 	mustAnswer := members
 	if !slices.ContainsFunc(actives, func(node string) bool { return slices.Contains(members, node) }) {
-		mustAnswer = v.servers // the active may be anywhere
+		mustAnswer = v.servers // no member is active, so any server may have the active
 	}
 	for _, nodes := range [][]string{members, mustAnswer} {
 		if silent := v.silentNodes(nodes); len(silent) > 0 {
@@ -109,7 +121,8 @@ func (v *view) decideAnswered() (Decision, *Hold) {
 	}
 }
 
-// decideNoActive chooses the new active. All servers have answered.
+// decideNoActive chooses the new active of a vbucket that has no active copy. All servers that may
+// have a relevant copy have answered.
 func (v *view) decideNoActive() (Decision, *Hold) {
 	members := v.members()
 	holders := v.withData(v.servers)
@@ -125,10 +138,11 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others, so the map's active wins, and replicas lose any plain
-		// writes that it lacks. But the winner must have the data of dead copies, which may have
-		// acknowledged writes while they were active. It must also have the durable writes that
-		// replicas have confirmed, because those writes may have been acknowledged.
+		// No copy has the data of all others. The map's active then wins, and the replicas lose any
+		// plain writes that it lacks. But there are two conditions. It must have the data of all
+		// dead copies, which may have acknowledged writes while they were active. And it must have
+		// the durable writes that replicas have confirmed, because those writes may have been
+		// acknowledged.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -147,9 +161,18 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	return v.apply(best, chain)
 }
 
-// decideWithoutData decides if no member of the chains has data. holders are the other servers that
-// have some. A copy from before a handover is better than an empty one. While its node is away, the
-// chain is emptied, so that nothing recreates the vbucket without an operator's consent.
+// decideWithoutData decides on a vbucket that has no active, and none of whose members has any
+// data. The argument holders lists the other servers that do have data. The first of these cases
+// applies:
+//
+//   - A node has returned from a handover, and its old copy has the data of all holders. That copy
+//     becomes the active, because it is better than an empty one.
+//   - There are other holders. The vbucket is held, because it is unknown how old their data is.
+//   - The chain is empty. The vbucket is held.
+//   - The active's copy has vanished, and a node that has handed over is still away, and may have
+//     left the chain's empty slot. The chain is emptied to wait for that node, so that nothing
+//     recreates the vbucket without an operator's consent.
+//   - Otherwise the map's active is made active, although it is empty.
 func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
 	old, hold := v.pick(returned, holders)
@@ -171,8 +194,14 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	return v.apply(active, v.chain)
 }
 
-// pickMember picks one of candidates, or else a copy outside the chains that was fed by an active:
-// if a move was building that copy, it may have the last writes.
+// pickMember chooses the copy to make active, or returns "" if no copy is safe. The argument
+// candidates lists the members that have data, and holders all servers that do. It tries three
+// kinds of copy in turn:
+//
+//  1. A candidate that has the data of all holders.
+//  2. A copy outside the chains that has the data of all holders, and has only ever been written to
+//     by a stream. If a move was building that copy, it may have the last writes.
+//  3. A candidate that is in sync, and has the data of all holders except the excluded replicas.
 func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	best, hold := v.pick(candidates, holders)
 	if hold != nil || best != vbmap.Undefined {
@@ -186,8 +215,9 @@ func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	return v.pick(synced, lists.Keep(holders, func(node string) bool { return !v.isExcluded(node) }))
 }
 
-// decideOneActive keeps the active and finds the chain that fits it, unless the active has lost
-// data that other copies have.
+// decideOneActive decides on a vbucket that has exactly one active copy, on the given node. It
+// keeps that active, and finds the chain that fits it. But if the active has lost data that another
+// copy has, the active is demoted instead.
 func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	better, hold := v.betterThan(node)
 	if hold != nil {
@@ -195,7 +225,8 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	}
 	if better != vbmap.Undefined {
 		// Only demote the active for now, so that the next decision can compare copies that no
-		// longer change. The chain must name either the active or the better copy.
+		// longer change. That decision needs a member with data, so the chain must name either the
+		// better copy or the demoted one.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -209,10 +240,13 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan returns a node whose copy has all the data of the sole active, and more. Such a copy
-// exists if the active's engine was killed or given older files, and came back with less data than
-// its replicas. If the active has since been admitted and accepted new writes, no copy is better,
-// but any durable writes that it lacks cause a conflict.
+// betterThan returns a node whose copy has all the data of the only active, and more, or "" if
+// there is none. Such a copy exists if the active's engine was killed or given older files, and
+// came back with less data than its replicas.
+//
+// If the active has been admitted since then, and has taken new writes, no copy is better. The
+// vbucket is then held as a conflict if the active lacks durable writes that a member has
+// confirmed.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -223,8 +257,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// A copy outside the chains may be one that a move was building. But if the active is
-		// empty, such a copy could just as well be a stale leftover.
+		// A copy outside the chains may be one that a move was building, so it may have later
+		// writes too. Such copies are ignored if the active is empty, because they could then just
+		// as well be outdated leftovers.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -237,7 +272,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 			if _, shared := commonSeqno(v.copies[active], v.copies[node]); shared || v.chain.Contains(node) {
 				ahead = append(ahead, node)
 			}
-			if slices.Contains(members, node) { // copies outside the chains are kept anyway
+			if slices.Contains(members, node) {
+				// Only members can cause a conflict. A copy outside the chains isn't rolled back,
+				// and is kept if it has diverged.
 				named = append(named, node)
 			}
 		case unread:
@@ -255,8 +292,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the copies that may hold acknowledged writes, and would be rolled back or
-// dropped if node stays active with this chain.
+// mustBeContained returns the members whose data the active on the given node must have, if it is
+// to stay active with the given chain. Their copies may hold acknowledged writes, which would be
+// lost when the copies are rolled back or dropped.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -264,18 +302,23 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 			return false
 		case !v.copies[node].hasData(): // the active came back empty
 			return true
-		case v.copies[member].State == mcbp.VBucketDead && chain.Contains(member): // it may have been active
+		case v.copies[member].State == mcbp.VBucketDead && chain.Contains(member): // the dead copy may have been active
 			return true
-		case node != v.chain.Active() && member == v.chain.Active(): // it is the active according to the map
+		case node != v.chain.Active() && member == v.chain.Active(): // the member is the map's active
 			return true
 		}
 		return !v.chain.Contains(node) && !v.fastForward.Contains(node) // this active is in neither chain, which is unexpected
 	})
 }
 
-// decideSeveralActive keeps the active that has the data of all others. The other actives are only
-// demoted for now: the next query shows what clients have written to them in the meantime. A
-// failover is never undone to preserve the writes of a node that was cut off.
+// decideSeveralActive decides on a vbucket that has several active copies. It keeps the active that
+// has the data of all others, and holds the vbucket if there is none. The other actives are only
+// demoted for now, because clients may still be writing to them. The next poll shows what they have
+// in the end.
+//
+// There is one exception, which comes first. If an active is on a node that was failed over
+// earlier, it is demoted in favour of the map's active, whatever data it has. A failover is never
+// undone to preserve the writes of a node that was cut off.
 func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
 	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 &&
 		actives[0] == v.chain.Active() {
@@ -323,14 +366,16 @@ func (v *view) chainFor(node string) vbmap.Chain {
 	}
 }
 
-// isSwap reports whether the fast-forward chain only reorders the chain. Its replicas then belong
-// to the vbucket whatever has become of their copies.
+// isSwap reports whether the fast-forward chain has the same members as the current chain. Using
+// the fast-forward chain then adds no node to the vbucket and drops none, so it doesn't matter what
+// state the replicas are in.
 func (v *view) isSwap() bool {
 	return slices.Equal(sorted(v.chain.Members()), sorted(v.fastForward.Members()))
 }
 
-// fastForwardReady reports whether the replicas in the fast-forward chain are in replica state
-// already. The old active may still be dead.
+// fastForwardReady reports whether the copies that the fast-forward chain names as replicas are
+// already in the replica state. If the old active is one of them, its copy may instead be dead, as
+// a takeover leaves it.
 func (v *view) fastForwardReady() bool {
 	return !slices.ContainsFunc(v.fastForward.Replicas(), func(node string) bool {
 		state := v.copies[node].State
@@ -351,9 +396,12 @@ func (v *view) chainWithActive(node string) vbmap.Chain {
 	return vbmap.Chain(lists.Union([]string{node}, v.withData(members), members)).Aligned(len(v.chain))
 }
 
-// apply computes the action for each node. It deletes copies outside the chain only if the new
-// active is already in the active state: until then the new active may still fail, and those copies
-// would be the only ones left.
+// apply returns the decision that gives a vbucket the given active and chain. It works out the
+// action for each node, and the streams.
+//
+// It only deletes copies outside the chain if the new active is already in the active state. Until
+// then the new active may still fail, and those copies would be the only ones left. So after a
+// promotion they are left to the next round.
 func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 	stale, hold := v.staleNodes(active, lists.Exclude(lists.Union(chain, v.reserved), active))
 	if hold != nil {
@@ -395,7 +443,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			drop := func() {
 				if !isProtected {
 					act(node, mcbp.VBucketMissing, nil)
-					decision.Again = decision.Again || v.finding.Names(node) // the next round clears the finding
+					decision.Again = decision.Again || v.finding.Names(node) // so that the next round updates the finding
 				}
 			}
 			switch contains(v.copies[active], c) {
@@ -403,7 +451,10 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				return Decision{}, v.needHistory([]string{active, node})
 			case no:
 				discard := slices.Contains(v.discard, node) && !isProtected
-				// lostTail covers a copy that a move was building when the active was killed.
+				// The copy has data that the active lacks. That data may be dropped without consent
+				// in two cases. It may consist of plain writes that the active has lost itself, as
+				// when it was killed while a move was building this copy. Or it may consist of
+				// durable writes that never succeeded.
 				if !lostTail(v.copies[active], c) && !isUncommitted(v.copies[active], c) {
 					if !discard {
 						decision.Kept = append(decision.Kept, node)

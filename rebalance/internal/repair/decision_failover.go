@@ -11,25 +11,31 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverCase is all that is known about one vbucket when the nodes in FailedOver are failed over:
-// the survivors' answers, taken after their streams from those nodes had ended.
+// FailoverCase is all that is known about one vbucket when the nodes in the field FailedOver are
+// failed over. Its copies are as the survivors have reported them, after their streams from those
+// nodes had ended.
 type FailoverCase struct {
 	Case
-	// AllowUnsafe accepts data loss.
+	// AllowUnsafe accepts any loss of data.
 	AllowUnsafe bool
-	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
+	// RiskDurable accepts the loss of the latest durable writes, provided that a survivor is in
+	// sync.
 	RiskDurable bool
 	// Emptied means that the failed-over nodes are proven to have lost their copies, so waiting for
-	// them can't save any data. The best survivor takes over, even if it lacks data. If there is no
-	// survivor, the vbucket is recreated.
+	// them can't save any data. The best survivor then takes over, even if it lacks changes. If
+	// there is no survivor, the vbucket is recreated empty.
 	Emptied bool
-	// WasEmpty means that the vbucket got its first write just before its active was lost.
+	// WasEmpty means that the active was still empty a few seconds before it was lost, so the
+	// vbucket has no older documents.
 	WasEmpty bool
-	// Fed lists the survivors that still replicate the vbucket from a failed-over node, as a map
-	// from survivor to producer.
+	// Fed has the survivors that still have a stream of the vbucket from a failed-over node,
+	// although those streams should have ended. It maps each such survivor to the stream's
+	// producer.
 	Fed map[string]string
-	// Lacks describes the writes that the surviving copies may be missing, and Endangered those
-	// that the active may abort if it loses its majority. Both may be nil.
+	// Lacks describes the acknowledged writes that all survivors may be missing: see
+	// [insync.Tracker.Lacks]. Endangered describes the inherited writes that a surviving active may
+	// abort if it loses its majority: see [insync.Tracker.Endangered]. Each is nil if there is no
+	// such risk.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -47,10 +53,16 @@ type FailoverDecision struct {
 	Lost bool
 }
 
-// DecideFailover is like [Decide], with three more rules. It changes nothing if every survivor may
-// be missing changes, and nothing if no survivor has the data of all others; AllowUnsafe lifts
-// these two rules. It also never deletes a copy. A changed chain no longer includes the failed-over
-// nodes, and keeps its length.
+// DecideFailover is like [Decide], but for a failover. Unless it holds the vbucket, its chain no
+// longer names the failed-over nodes, and has as many slots as before. It has three more rules:
+//
+//   - It holds the vbucket if acknowledged changes may be lost, according to the fields Lacks and
+//     Endangered.
+//   - It holds the vbucket if a new active is needed, and no survivor has the data of all others.
+//   - It never deletes a copy.
+//
+// AllowUnsafe lifts the first two rules. RiskDurable and Emptied each accept a part of the loss
+// that the first rule prevents.
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
@@ -84,7 +96,9 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	survivors := v.chain.Members()
 	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || (c.RiskDurable && c.Lacks.InSync)
-	if !accepted && len(survivors) > 0 && len(v.silentNodes(survivors)) == 0 && !c.isServing() { // a silent survivor may have everything
+	if !accepted && len(survivors) > 0 && len(v.silentNodes(survivors)) == 0 && !c.isServing() {
+		// This is only certain once all survivors have answered. A silent survivor may have
+		// everything, so the vbucket is then held below for lack of an answer.
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
 	if len(c.Unfenced) > 0 || len(v.silentNodes(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
@@ -92,8 +106,9 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		decision := Decide(c.Case)
 		return FailoverDecision{Decision: decision}, decision.Hold
 	}
-	// Only a move could have made a copy outside the chain active, or sent it the last writes, and
-	// a move leaves a fast-forward chain.
+	// Servers outside the chain only have to answer if there is a fast-forward chain. Only a move
+	// could have made one of their copies active, or sent it the last writes, and an unfinished
+	// move leaves a fast-forward chain behind.
 	if silent := v.silentNodes(v.servers); c.FastForward != nil && len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
@@ -146,9 +161,9 @@ func (v *view) replaceActive(c FailoverCase) (FailoverDecision, *Hold) {
 	return v.chooseDespiteConflict(candidates)
 }
 
-// recreate creates an empty active for a vbucket whose copies are all gone. The vbuckets are spread
-// over the servers, all of which must have answered, because any of them might have a leftover
-// copy.
+// recreate creates an empty active for a vbucket whose copies are all gone. The vbucket's number
+// chooses the server, which spreads the recreated vbuckets evenly. All servers must have answered,
+// because any of them might have a leftover copy with data.
 func (v *view) recreate() (FailoverDecision, *Hold) {
 	if silent := v.silentNodes(v.servers); len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
@@ -158,9 +173,12 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision}, hold
 }
 
-// promoteHalfBuilt promotes the copy that has received the most. That is only safe if its snapshot
-// has nothing but the last seconds' writes. Being in sync doesn't prove this, because the copy may
-// have been rolled back to zero since the last poll.
+// promoteHalfBuilt decides on a vbucket that has only half-built copies left. It promotes the copy
+// that has received the most, if that is safe or the caller accepts the loss.
+//
+// It is only safe if the unfinished snapshot has nothing but the writes of the last few seconds,
+// that is, if the vbucket was empty before. It isn't enough that the copy counts as in sync,
+// because it may have been rolled back to zero since the last poll.
 func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	half := v.halfBuiltNodes()
 	best := v.mostAdvanced(half)
@@ -172,7 +190,8 @@ func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision, HalfBuilt: !safe}, hold
 }
 
-// declareLost empties the chain of a vbucket whose members have no usable copy left.
+// declareLost decides on a vbucket whose members have no usable copy left. If the argument unsafe
+// is set, it empties the chain. Otherwise it returns the given hold.
 func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	if !unsafe {
 		return FailoverDecision{}, hold
@@ -180,9 +199,9 @@ func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain))}, Lost: true}, nil
 }
 
-// chooseDespiteConflict promotes the copy that has the most data. Copies with data that it lacks
-// are left out of the chain, because they would be rolled back as replicas. Outside the chain they
-// keep their data.
+// chooseDespiteConflict promotes the most advanced candidate, although no copy has the data of all
+// others. Copies with data that the new active lacks are left out of the chain, because as replicas
+// they would be rolled back. Outside the chain they keep their data.
 func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Hold) {
 	best := v.mostAdvanced(candidates)
 	chain := vbmap.Chain{best}
@@ -195,8 +214,8 @@ func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Ho
 	return FailoverDecision{Decision: decision, Overruled: true}, hold
 }
 
-// mostAdvanced returns the node with the most durable writes. Ties are broken by the complete
-// seqno, then the high seqno, then the order of preference.
+// mostAdvanced returns the node whose copy has the latest durable write. Ties are broken by the
+// complete seqno, then by the high seqno, and then by the order of the argument nodes.
 func (v *view) mostAdvanced(nodes []string) string {
 	return slices.MaxFunc(nodes, func(x, y string) int {
 		a, b := v.copies[x], v.copies[y]
@@ -217,10 +236,13 @@ type ReadmitCase struct {
 	Finding findings.Finding
 }
 
-// Readmit fills free slots in the chain with old copies that have no data beyond the active's: as
-// replicas they resume where they left off. Call it before the next [Decide], which deletes copies
-// that are in no chain. If the chain is empty, a copy that has the data of all others becomes its
-// active. Stale copies, and those with a finding, don't become replicas.
+// Readmit returns a vbucket's chain with its empty slots filled by old copies on the joining nodes.
+// As replicas, those copies resume where they left off. Call it before the next [Decide], which
+// deletes copies that are in no chain.
+//
+// An old copy only qualifies if it has no data that the active lacks, isn't stale, and isn't named
+// by a finding. If the whole chain is empty, the old copy that has the data of all others becomes
+// its active.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies, finding: c.Finding}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))
@@ -257,9 +279,12 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	return vbmap.Chain(members).Aligned(len(c.Chain)), nil
 }
 
-// canFollow reports whether old, whose data is contained in active, may become active's replica. It
-// compares old as if it were a replica already, because uncommitted durable writes are only known
-// to have failed on a dead copy.
+// canFollow reports whether an old copy, which the active contains, may become a replica of that
+// active. It may not if it has durable writes that the active lacks.
+//
+// [contains] overlooks such writes on a dead copy, where they are known to have failed. On a
+// replica they would look like writes that may have succeeded. So canFollow compares the old copy
+// as if it were a replica already.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

@@ -7,10 +7,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file applies the rule of package findings to repairs and failovers.
+// A finding records that the copies of a vbucket have different documents, or that one of them is
+// unreadable. Package findings says which copies are then good, and which are protected. This file
+// makes repairs and failovers prefer the good copies, and keep the protected ones.
 
-// goodFirst moves the nodes with good copies to the front. Next come those that were equal to their
-// active, because clients then keep seeing the same documents.
+// goodFirst sorts the candidates for a new active by what the finding says about them. The nodes
+// with good copies come first. Next come the nodes whose copies were equal to the active's when
+// they were compared, because clients then keep seeing the same documents.
 func (v *view) goodFirst(nodes []string) []string {
 	if !v.finding.IsOpen() {
 		return nodes
@@ -18,16 +21,21 @@ func (v *view) goodFirst(nodes []string) []string {
 	return lists.Union(lists.Keep(nodes, v.finding.IsGood), lists.Keep(nodes, v.finding.EqualsBase), nodes)
 }
 
-// outranks reports whether node's copy is a better active than other's, even if that has received
-// more. The last plain writes, which any failover may lose, don't make up for a bad copy. The
-// failover logs that matter must have been read.
+// outranks reports whether the copy on the first node makes a better active than the copy on the
+// second, although the second may have received more. That is so if only the first copy is good, it
+// is in sync, and it lacks nothing but plain writes. Any failover may lose the last plain writes,
+// so they are no reason to prefer a bad copy.
+//
+// The two copies' failover logs must have been read, if [contains] needs them.
 func (v *view) outranks(node, other string) bool {
 	return v.finding.IsGood(node) && !v.finding.IsGood(other) &&
 		v.inSync(node) && !v.copies[node].Unfinished && lostTail(v.copies[node], v.copies[other])
 }
 
-// preferGood returns a candidate with a good copy that is as safe for durable writes as best, which
-// has the data of all others. If there is none, it returns best.
+// preferGood reconsiders the choice of a new active. The argument best is the node whose copy has
+// the data of all others. If that copy isn't good, preferGood looks for a candidate with a good
+// copy that has the same durable writes, and returns that candidate instead. If there is none, it
+// returns best.
 func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
 	if v.finding.IsGood(best) {
 		return best, nil
@@ -45,8 +53,9 @@ func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
 	return heir, nil
 }
 
-// withoutUnbuildable takes the replicas out of a chain that would have to be built from scratch, if
-// that would overwrite a protected copy, or the active can't be read. stale is as in [Decision].
+// withoutUnbuildable returns a chain without the replicas that would have to be built from scratch,
+// if the finding forbids building them. It does so if the active is unreadable, or if the new copy
+// would overwrite a protected one. The argument stale is as in [Decision].Stale.
 func (v *view) withoutUnbuildable(chain vbmap.Chain, stale []string) vbmap.Chain {
 	if !v.finding.IsOpen() {
 		return chain

@@ -14,9 +14,10 @@ type Copy struct {
 	Topology [][]string
 	// HighSeqno is the last seqno that has arrived; 0 is an empty copy.
 	HighSeqno uint64
-	// Unfinished means that the copy is in the middle of a snapshot. A snapshot omits versions that
-	// are replaced by newer ones in it, so the copy is only reliable up to Complete, the end of the
-	// last complete snapshot.
+	// Unfinished means that the copy is in the middle of a snapshot. A snapshot only has the last
+	// version of each document, so a part of a snapshot may lack documents whose last version comes
+	// later. The copy is then only reliable up to the seqno in the field Complete, which is the end
+	// of its last complete snapshot.
 	Unfinished bool
 	Complete   uint64
 	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted
@@ -27,29 +28,42 @@ type Copy struct {
 	Visible uint64
 	// UUID identifies the newest branch of the copy's history.
 	UUID uint64
-	// FailoverLog is the whole history, newest branch first. It may be nil until a [Hold] asks for
-	// it. It is empty if it could not be read, and then proves nothing. When the log of an active
-	// copy is read, its seqnos are read again too, after all copies were queried.
+	// FailoverLog is the copy's whole history, newest branch first. It is nil if it hasn't been
+	// read, which is normal until a [Hold] asks for it. It is empty, but not nil, if reading it has
+	// failed, and then proves nothing.
+	//
+	// When the log of an active is read, its seqnos are read again too. So once an active has a
+	// log, its seqnos are newer than those of all other copies.
 	FailoverLog []kv.FailoverEntry
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
 	// Unadmitted means that the copy came back from a restart as an active, and hasn't been
-	// compared with the others since. Loaded is the last seqno that it loaded from its file. Any
-	// later changes were made while the node was not admitted.
+	// compared with the other copies since. The field Loaded is then the last seqno that the copy
+	// had in its file. The engine has made any later changes by itself, while it was not admitted,
+	// so no other copy has them.
 	Unadmitted bool
 	Loaded     uint64
-	// ResumesFrom is the lowest seqno from which the copy may resume. HasLowerTTL means that it may
-	// have missed a raise of a maximum TTL, and MarkedStale that it may have applied an old one.
-	// None is set for a copy that is in sync.
+	// ResumesFrom, HasLowerTTL and MarkedStale decide whether the copy is stale: see
+	// decision_stale.go. They are only set for a copy that is outside the chain, or is not in sync.
+	//
+	// ResumesFrom is the lowest seqno from which the copy can resume without missing a deletion.
 	ResumesFrom uint64
+	// HasLowerTTL means that the copy has a lower maximum TTL for some collection than the bucket
+	// has now, so it may have missed a raise.
 	HasLowerTTL bool
+	// MarkedStale means that the copy's node has been away from the bucket since before the last
+	// raise of a maximum TTL. Its streams may have outlasted its failover, so the copy may already
+	// have applied the old limit to new documents.
 	MarkedStale bool
-	// Producer is the node from which the copy has been streaming since its node was admitted.
+	// Producer is the node from which the copy's worker has been told to replicate. It is only set
+	// for a member of the chain whose node admits clients. A copy that already replicates from its
+	// active has been checked for staleness before.
 	Producer string
 }
 
-// sharable caps seqno at the last change that another copy can have received from c. A node has no
-// streams before it is admitted, so an unadmitted copy has shared nothing beyond Loaded.
+// sharable caps a seqno at the last change that this copy can have in common with another copy. A
+// node has no streams before it is admitted, so an unadmitted copy shares nothing beyond the seqno
+// that it has loaded from its file.
 func (c Copy) sharable(seqno uint64) uint64 {
 	if c.Unadmitted {
 		return min(seqno, c.Loaded)
@@ -67,25 +81,32 @@ func (c Copy) completeSeqno() uint64 {
 	return c.HighSeqno
 }
 
-// hasData reports whether the copy has data that must not be deleted.
+// hasData reports whether the copy has at least one complete snapshot. A half-built copy doesn't
+// count as having data.
 func (c Copy) hasData() bool { return c.exists() && c.completeSeqno() > 0 }
 
 // isHalfBuilt reports whether the copy was still receiving its first snapshot.
 func (c Copy) isHalfBuilt() bool { return c.exists() && c.HighSeqno > 0 && c.completeSeqno() == 0 }
 
-// isReplicatedOnly reports whether everything in the copy came from an active: clients cannot have
-// written to it.
+// isReplicatedOnly reports whether the copy is a replica or is pending. Clients can't have written
+// to such a copy, so everything in it came from an active.
 func (c Copy) isReplicatedOnly() bool {
 	return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending
 }
 
-// mayHaveAdvanced reports whether the copy may have got new changes since it was queried: clients
-// keep writing to an active while the other copies are queried.
+// mayHaveAdvanced reports whether the copy may have higher seqnos than it has reported. Clients
+// keep writing to an active while the other nodes are polled, so a replica may seem to be ahead of
+// it. The doubt ends when the active's failover log is read, because its seqnos are then read
+// again.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledgedPart returns the copy without its newest branch if clients have seen nothing of that
-// branch. A killed engine comes back active, and commits or aborts durable writes before it can be
-// demoted.
+// acknowledgedPart returns the copy as it would be without its newest branch, if the copy is dead
+// and that branch has no change that clients could see. Otherwise it returns the copy as it is.
+//
+// Such a branch arises when a killed engine comes back with an active that has been replaced.
+// Before the copy can be demoted, the engine commits or aborts its pending durable writes, which
+// uses new seqnos. If none of that is visible to clients, it mustn't make the copy count as
+// diverged.
 func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
@@ -112,9 +133,13 @@ const (
 	unread
 )
 
-// contains reports whether whole has all of part's data that must be kept, so that part can be
-// deleted. This is so if a stream from whole to part would need no rollback, or if it would only
-// roll back an empty branch, or a snapshot that part has not received completely.
+// contains reports whether the first copy, whole, has all the data of the second copy, part, that
+// must be kept. If it has, the second copy can be deleted without loss. The result is [unread] if
+// the answer depends on a failover log that hasn't been read.
+//
+// The first copy contains the second if a stream from the first to the second would need no
+// rollback. It also does if the rollback would only undo a branch without changes, or a snapshot
+// that the second copy hasn't received completely.
 func contains(whole, part Copy) verdict {
 	part = part.acknowledgedPart()
 	if !part.hasData() {
@@ -137,15 +162,17 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno returns the seqno up to which whole shares part's newest non-empty branch, and
-// whether whole has that branch at all.
+// commonSeqno looks for the branch on which the second copy, part, has its latest data. It reports
+// whether the first copy, whole, has that branch too, and up to which seqno the first copy follows
+// it.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// The empty branches after the newest non-empty one are equally good proof of a shared history.
-	// After many crashes they are the only entries left in a failover log.
+	// The second copy may have newer branches without any changes. If the first copy has one of
+	// those, that proves a shared history just as well. This matters because a failover log has a
+	// limited length: after many crashes, such empty branches are the only entries left.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -172,8 +199,9 @@ func forkSeqno(a, b Copy) uint64 {
 	return 0
 }
 
-// branchEnd returns c's last seqno on the branch uuid: the start of the next branch, or else the
-// end of c's data.
+// branchEnd returns a copy's last seqno on the branch with the given UUID. That is where the next
+// branch begins, or else where the copy's complete data ends. The result ok is false if the copy
+// doesn't have the branch.
 func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	i := slices.IndexFunc(c.FailoverLog, func(entry kv.FailoverEntry) bool { return entry.UUID == uuid })
 	switch {
@@ -186,8 +214,9 @@ func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	}
 }
 
-// lacksDurable reports whether part has confirmed durable writes that whole does not have. The
-// failover logs that matter must have been read.
+// lacksDurable reports whether the second copy, part, has confirmed durable writes that the first
+// copy, whole, doesn't have. The copies' failover logs must have been read, if [contains] needs
+// them.
 func lacksDurable(whole, part Copy) bool {
 	if contains(whole, part) == yes {
 		return false
@@ -196,21 +225,24 @@ func lacksDurable(whole, part Copy) bool {
 	return part.HighPrepared > upper
 }
 
-// lostTail reports whether part is ahead of active only by plain writes that active once had and
-// then lost, as happens when an engine is killed. The failover logs that matter must have been
-// read.
+// lostTail reports whether the second copy, part, is only ahead of the given active by plain writes
+// that it has received over a stream. That happens if the active's engine is killed, and loses
+// writes that it had already replicated. The copies' failover logs must have been read, if
+// [contains] needs them.
 func lostTail(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	return part.isReplicatedOnly() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// isUncommitted reports whether part was an active, and is ahead of active only by durable writes
-// that it did not commit, as after a failover while clients write. No client was told that they
-// succeeded. The failover logs that matter must have been read.
+// isUncommitted reports whether the second copy, part, is a former active that is only ahead of the
+// given active by durable writes that it never committed. That happens if it was failed over while
+// clients were writing. No client was told that those writes had succeeded, so they may be dropped.
+// The copies' failover logs must have been read, if [contains] needs them.
 //
-// On other copies, uncommitted durable writes may have succeeded. A replica only receives the
-// commit after the fact. An active that was killed may have lost a commit that was only in memory;
-// such a copy has a new branch that begins at the end of its data.
+// On any other copy, a durable write that isn't committed may have succeeded all the same. A
+// replica only receives the commit after the client has got its answer. And a former active that
+// was killed may have lost a commit that was only in memory. Such a copy can be recognised by its
+// newest branch, which begins at the end of its data.
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()

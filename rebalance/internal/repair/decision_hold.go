@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// Hold is why a vbucket must not be changed: any change could lose data.
+// Hold says why a decision leaves a vbucket unchanged. Usually the reason is that any change could
+// lose data, or that more has to be known first.
 type Hold struct {
 	Why Reason
-	// Nodes are the nodes concerned, sorted. In a conflict the preferred one comes first.
+	// Nodes are the nodes that the reason is about: see the constants of [Reason]. In a conflict,
+	// the preferred node comes first.
 	Nodes []string
 	// Copies holds the conflicting copies, by node.
 	Copies map[string]Copy
@@ -21,28 +23,32 @@ type Hold struct {
 type Reason uint8
 
 const (
-	// NoAnswer means that one of Nodes may have the only active copy, or the only data.
+	// NoAnswer means that the nodes in [Hold].Nodes haven't answered, and that one of them may have
+	// the active copy, or data that no other node has.
 	NoAnswer Reason = iota
-	// UnfencedTakeover means that an abandoned takeover may make a copy on Nodes active
-	// at any moment.
+	// UnfencedTakeover means that the takeover of an interrupted move may still be running on the
+	// nodes in [Hold].Nodes, and couldn't be stopped. It may make a copy there active at any
+	// moment.
 	UnfencedTakeover
-	// HistoryNeeded means that the failover logs of Nodes must be read first.
+	// HistoryNeeded means that the failover logs of the copies on [Hold].Nodes must be read first.
+	// The caller then decides again.
 	HistoryNeeded
 	// Conflict means that no copy contains the data of all the others, so any choice would lose
 	// acknowledged writes.
 	Conflict
-	// OrphanedData means that only Nodes have data, and no chain names them.
+	// OrphanedData means that only the nodes in [Hold].Nodes have data, and that no chain names
+	// them.
 	OrphanedData
-	// HalfBuilt means that the only copies left, on Nodes, were still receiving their first
-	// snapshot.
+	// HalfBuilt means that the only copies left were still receiving their first snapshot. They are
+	// on the nodes in [Hold].Nodes.
 	HalfBuilt
 	// NoData means that the chain is empty and no server has data.
 	NoData
-	// StillFed means that the first of Nodes still replicates from the second, which is being
-	// failed over, so its data may change.
+	// StillFed means that a survivor still replicates from a node that is being failed over, so its
+	// data may change. [Hold].Nodes has the survivor, and then the producer.
 	StillFed
-	// Incomplete means that only the copies on Nodes would be left, and each of them may lack
-	// acknowledged changes.
+	// Incomplete means that a failover would leave only the copies on [Hold].Nodes, and that
+	// acknowledged changes could then be lost.
 	Incomplete
 	// NotConcerned means that the chain names none of the nodes that are being failed over.
 	NotConcerned
@@ -62,6 +68,6 @@ func (h *Hold) String() string {
 	return h.Why.String() + ": " + strings.Join(h.Nodes, ", ")
 }
 
-// NeedsHistory reports whether the decision can be made once the failover logs of Nodes
-// have been read.
+// NeedsHistory reports whether the decision is only waiting for the failover logs of the copies on
+// [Hold].Nodes. The hold may be nil.
 func (h *Hold) NeedsHistory() bool { return h != nil && h.Why == HistoryNeeded }

@@ -1,17 +1,21 @@
 package repair
 
-// An old copy can share its active's history, and still end up with other documents if it resumes:
+// An old copy normally catches up by resuming its stream. But even if it shares its active's
+// history, it can end up with other documents than the active, in three cases:
 //
-//   - It may have missed a deletion whose tombstone has been purged: see insync/purges.go.
-//   - It may have missed a raise of a collection's maximum TTL. A backfill only has the last change
-//     of a limit, so the copy would apply its old limit to the documents before that change.
-//   - Its node may have been failed over during a raise. Its streams can outlast the failover, so
-//     it may have applied the old limit already.
+//   - It has missed a deletion whose tombstone has been purged since. It would keep that document:
+//     see insync/purges.go.
+//   - It has missed a raise of a collection's maximum TTL. A backfill only has the last change of a
+//     limit, so the copy would apply its old limit to the documents that arrive before that change.
+//   - Its node was failed over during such a raise. Its streams can outlast the failover, so it may
+//     already have applied the old limit to new documents.
 //
-// Such a copy is stale. It gets no stream, so it never counts as in sync. It may still be needed as
-// the last copy, so it is only deleted just before it is rebuilt, while its active serves.
+// Such a copy is stale, and has to be rebuilt from scratch. It gets no stream, so it never counts
+// as in sync. But it could still be needed as the last copy of its vbucket. So it is only deleted
+// just before it is rebuilt, while its active serves clients.
 
-// isStale reports whether node's copy must be rebuilt, instead of resuming from active.
+// isStale reports whether the copy on the given node must be rebuilt, instead of resuming from the
+// given active.
 func (v *view) isStale(active, node string) verdict {
 	source, old := v.copies[active], v.copies[node]
 	if old.MarkedStale {
@@ -29,8 +33,12 @@ func (v *view) isStale(active, node string) verdict {
 	return no
 }
 
-// resumeSeqno returns the lowest seqno from which old may ask source for changes. An engine rolls a
-// copy back to an earlier flush, which may be long before the fork, and so undo any deletion.
+// resumeSeqno returns the lowest seqno from which an old copy may end up resuming its stream from
+// the given source. Normally that is the seqno up to which the two copies have the same history.
+//
+// If the old copy has to be rolled back, the result is 0. An engine rolls a copy back to one of its
+// earlier writes to disk, which may be long before the histories part. So the rollback may undo any
+// deletion.
 func resumeSeqno(source, old Copy) uint64 {
 	fork := forkSeqno(source, old)
 	if end, _ := branchEnd(source, old.UUID); old.UUID != source.UUID && max(fork, end) < old.HighSeqno {

@@ -11,41 +11,49 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Case is all that is known about one vbucket.
+// Case is all that is known about one vbucket. It is the input of [Decide].
 type Case struct {
 	VB uint16
 	// Chain is the current chain.
 	Chain vbmap.Chain
-	// FastForward is the chain that the last rebalance wanted, or nil.
+	// FastForward is the vbucket's chain in the target map of an unfinished rebalance, or nil if
+	// the bucket has no target map. If it is set, a move may have built copies outside Chain, or
+	// made one of them active.
 	FastForward vbmap.Chain
 	// Servers are all nodes that have the bucket.
 	Servers []string
-	// FailedOver are nodes that count as gone: nothing waits for them, and they are removed from
-	// chains and servers.
+	// FailedOver lists the nodes that are being failed over now. They count as gone: nothing waits
+	// for them, and the decision removes them from the chains and the servers.
 	FailedOver []string
-	// Discard are nodes whose copies may be deleted even if they have data that others lack.
+	// Discard lists the nodes whose copies outside the chain may be deleted, even if they have data
+	// that the active lacks.
 	Discard []string
-	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get
-	// back a vbucket that another node has taken over.
+	// Replaced lists the nodes that were failed over earlier. Such a node may still be a server,
+	// and may still have active copies. But it doesn't get back a vbucket that another node has
+	// taken over.
 	Replaced []string
-	// HandedOver are nodes that may have a copy from before their handover. They are servers once
-	// their return has begun.
+	// HandedOver lists the nodes that have left the bucket in a handover, and may still have a copy
+	// from before that. Such a node is only among the servers once its return has begun.
 	HandedOver []string
-	// Reserved are nodes whose copies are kept outside the chain for a move to reuse, unless they
-	// have diverged.
+	// Reserved lists the joining nodes whose old copies a move may want to reuse. The decision
+	// keeps such a copy although it is outside the chain, provided that it can still become a
+	// replica.
 	Reserved []string
-	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced:
-	// their copies may still become active on their own.
+	// Unfenced lists the nodes on which the takeover of an interrupted move may still be running,
+	// and could not be stopped. Their copies may become active at any moment.
 	Unfenced []string
-	// Unneeded are nodes that need not answer, because other copies are known to have
-	// all their data.
+	// Unneeded lists the nodes that the decision needn't wait for if they haven't answered, because
+	// they are known to have nothing that could change it.
 	Unneeded []string
-	// Gaps describes, by node, the changes that the copies in the chain may be missing.
+	// Gaps says, by node, which changes the copies in Chain may be missing. A copy without an entry
+	// is in sync.
 	Gaps map[string]insync.Gap
-	// Replaceable are the nodes with an unadmitted copy whose failover would lose nothing. Unsaved
-	// are nodes whose changes can't be saved now.
+	// Replaceable lists the nodes whose copies are unadmitted, and could be failed over without a
+	// loss. Unsaved lists the nodes whose diverged changes this run has failed to save, so that
+	// their unadmitted copies must not be discarded.
 	Replaceable, Unsaved []string
-	// Refusing are the nodes of the chain that have refused admission.
+	// Refusing lists the nodes of Chain that have refused admission, and haven't been admitted
+	// since. Their replicas can't confirm any write.
 	Refusing []string
 	// Finding says which copies differ or are unreadable.
 	Finding findings.Finding
@@ -53,9 +61,10 @@ type Case struct {
 	Copies map[string]Copy
 }
 
-// view is a [Case] prepared for a decision: the failed-over nodes are removed, and the servers are
-// sorted by preference. Members of the chain come first, then those of the fast-forward chain, then
-// the others by name.
+// view is a [Case] that has been prepared for a decision, and most of its fields are as in Case.
+// The failed-over nodes are removed from the chains, the servers and the copies. The servers are in
+// order of preference: the members of the chain come first, then those of the fast-forward chain,
+// and then the others by name.
 type view struct {
 	vb          uint16
 	chain       vbmap.Chain
@@ -70,7 +79,9 @@ type view struct {
 	unsaved     []string
 	refusing    []string
 	finding     findings.Finding
-	// superseded is the node whose copy is to be built from scratch, if any. It counts as empty.
+	// superseded is only set by [view.decideUnadmitted]. It is the node whose unadmitted copy is to
+	// be deleted, and built from scratch. In the field copies, that copy is replaced by an empty,
+	// dead one.
 	superseded string
 	gaps       map[string]insync.Gap
 	copies     map[string]Copy
@@ -103,10 +114,11 @@ func newView(c Case) *view {
 	return v
 }
 
-// members are the nodes of both chains, in order of preference.
+// members returns the nodes of the current and the fast-forward chain, in order of preference.
 func (v *view) members() []string { return lists.Union(v.chain.Members(), v.fastForward.Members()) }
 
-// silentNodes returns the nodes that are needed and did not answer, sorted by name.
+// silentNodes returns those of the given nodes that haven't answered, although the decision needs
+// their answer. They are sorted by name.
 func (v *view) silentNodes(nodes []string) []string {
 	return sorted(lists.Keep(nodes, func(node string) bool {
 		_, answered := v.copies[node]
@@ -133,14 +145,15 @@ func (v *view) halfBuiltNodes() []string {
 	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
 
-// durableBeyond returns the nodes that have confirmed durable writes that node does not have.
+// durableBeyond returns those of the given nodes whose copies have confirmed durable writes that
+// are missing from the copy on the node in the first argument.
 func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
 
-// inSync reports whether a copy in the chain has every acknowledged change. It is always false if
-// there is a fast-forward chain, because the tracker knows nothing about the copies that a move was
-// building.
+// inSync reports whether a node's copy is in the chain, and is known to be in sync. It is always
+// false if there is a fast-forward chain. A move may then have been building copies of which the
+// tracker knows nothing, and those copies may have later writes.
 func (v *view) inSync(node string) bool {
 	_, incomplete := v.gaps[node]
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
@@ -153,8 +166,13 @@ func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the topology for the active of a chain. Excluded and refusing replicas stay out,
-// unless an active would lose its majority: engine 8.0.1 may then abort acknowledged writes.
+// topology returns the topology to give to the active of a chain. It leaves out the excluded
+// replicas. If a majority would need replicas on nodes that refuse admission, it leaves those out
+// too.
+//
+// But it never takes the majority away from a copy that is already active and has one, because
+// engine 8.0.1 may then abort acknowledged writes. In that case it keeps the refusing replicas, and
+// uses the whole chain if the excluded replicas are needed too.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {
@@ -165,14 +183,17 @@ func (v *view) topology(chain vbmap.Chain) [][]string {
 	return [][]string{topology}
 }
 
-// covers reports whether node is in sync and has everything that the others have ever confirmed.
+// covers reports whether a node's copy has every acknowledged durable write that the copies on the
+// other nodes have confirmed. That is known if the copy is in sync, and all those other copies are
+// excluded replicas.
 func (v *view) covers(node string, others []string) bool {
 	return v.inSync(node) && len(lists.Keep(others, v.isExcluded)) == len(others)
 }
 
-// pick returns the first of candidates that has the data of every node in others, or "" if there is
-// none. It tries good copies first, and copies in the middle of a snapshot last. It may need
-// failover logs.
+// pick returns the first candidate whose copy has the data of every node in the argument others, or
+// "" if there is none. It tries the copies that are in the middle of a snapshot last, and otherwise
+// tries good copies first. If it needs failover logs to decide, it returns a hold that asks for
+// them.
 func (v *view) pick(candidates, others []string) (string, *Hold) {
 	candidates = v.goodFirst(candidates)
 	inside := func(node string) bool { return v.copies[node].Unfinished }
@@ -189,8 +210,9 @@ func (v *view) pick(candidates, others []string) (string, *Hold) {
 	return "", nil
 }
 
-// containsAll reports whether node has the data of every node in others. One definite no settles
-// the verdict, even if other comparisons still need failover logs.
+// containsAll reports whether a node's copy has the data of every node in the argument others. If
+// one comparison says [no], that is the verdict, even if other comparisons still need failover
+// logs.
 func (v *view) containsAll(node string, others []string) verdict {
 	result := yes
 	for _, other := range others {
@@ -208,7 +230,8 @@ func (v *view) containsAll(node string, others []string) verdict {
 	return result
 }
 
-// mustContain returns nil if node has the data of all others, or else why the vbucket is held.
+// mustContain returns nil if a node's copy has the data of all the other given nodes. Otherwise it
+// returns a hold, either for a conflict or to ask for failover logs.
 func (v *view) mustContain(node string, others ...string) *Hold {
 	for _, other := range lists.Exclude(others, node) {
 		switch contains(v.copies[node], v.copies[other]) {
@@ -222,8 +245,8 @@ func (v *view) mustContain(node string, others ...string) *Hold {
 	return nil
 }
 
-// needHistory returns a hold that requests the failover logs of the nodes that have data, or may
-// have received some since the poll.
+// needHistory returns a hold that asks for the failover logs of the given nodes. It leaves out the
+// logs that have been read already, and those of copies that are certain to have no data.
 func (v *view) needHistory(nodes []string) *Hold {
 	return &Hold{Why: HistoryNeeded, Nodes: lists.Keep(lists.Union(nodes), func(node string) bool {
 		c := v.copies[node]

@@ -8,12 +8,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 )
 
-// A restarted node may turn out to refuse admission, because its disk is full. If a new active had
-// that node in its topology, clients' durable writes would queue up behind the inherited ones, and
-// the node couldn't be failed over: see [insync.Tracker.Endangered]. So such a promotion waits for
-// the outcome of the admission, and leaves the node out of the topology if it has refused.
+// A restarted node may turn out to refuse admission, because its disk is full. Its replicas then
+// confirm nothing. That is a problem for a new active that has inherited durable writes, and needs
+// such a replica for its majority. It could never commit the inherited writes, so clients' durable
+// writes would queue up behind them. Nor could the node be failed over, because that would endanger
+// the inherited writes: see [insync.Tracker.Endangered].
+//
+// So such a promotion is deferred until the repair has tried to admit the node. If the node has
+// refused, the new active gets a topology without it.
 
-// isDeferred reports whether an action of d has to wait until [phases.admit] has run.
+// isDeferred reports whether an action is a promotion that has to wait until [phases.admit] has
+// run. That is so if the copy has durable writes, and its topology only has a majority with the
+// help of restarted nodes.
 func (p *phases) isDeferred(d Decision, a Action) bool {
 	heir := p.answers[a.Node].Copies[d.VB]
 	if !p.defers || a.State != mcbp.VBucketActive || heir.State == mcbp.VBucketActive || heir.LastDurable() == 0 {

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// HeldErrors returns, in the public error types, why vbuckets were held.
+// HeldErrors returns why each held vbucket was held, as one of the public error types.
 func (r Result) HeldErrors(bucket string) map[uint16]error {
 	errs := make(map[uint16]error, len(r.Held))
 	for vb, hold := range r.Held {

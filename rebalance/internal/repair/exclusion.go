@@ -11,9 +11,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// exclude removes unresponsive replicas from their actives' topologies and reinstates other
-// replicas, as [insync.Tracker.NextTopology] decides. It only handles vbuckets that are held for an
-// unresponsive replica; other vbuckets get their topology when they are repaired.
+// exclude updates the topologies of the vbuckets that are held because a replica doesn't answer. It
+// takes replicas that have been unresponsive for long enough out of their actives' topologies, and
+// puts back replicas that have returned, as [insync.Tracker.NextTopology] decides. All other
+// vbuckets get their topologies from their decisions.
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -49,9 +50,12 @@ func (p *phases) exclude(ctx context.Context) {
 	}
 }
 
-// awaitsReplica reports whether a vbucket is held only because a replica is unresponsive. It
-// returns false if the vbucket may have been moving: a takeover could still set the active to dead,
-// and setting that copy's topology would reactivate it.
+// awaitsReplica reports whether a vbucket is only held because a replica doesn't answer, while its
+// active serves clients.
+//
+// It returns false if the vbucket may have been moving. A takeover could then still set the active
+// to dead. The command that sets a topology also sets the state, so it would make that copy active
+// again.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || (p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain)) {

@@ -17,20 +17,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverResult is the outcome of a failover for one bucket. Held lists the vbuckets whose chains
-// still include the failed-over nodes.
+// FailoverResult is the outcome of a failover for one bucket. The field Held of its [Result] lists
+// the vbuckets that could not be failed over, so their chains still name the failed-over nodes.
 type FailoverResult struct {
 	Result
-	// Promoted has the new active of every vbucket whose active was failed over. Overruled and
-	// HalfBuilt are subsets of it, as in [FailoverDecision].
+	// Promoted has the new active of each vbucket that has got one. Overruled and HalfBuilt repeat
+	// the entries of Promoted for which the field of the same name in [FailoverDecision] was set.
 	Promoted, Overruled, HalfBuilt map[uint16]string
-	// Shortened counts the other vbuckets that lost a replica.
+	// Shortened counts the vbuckets that have kept their active, and have only lost replicas.
 	Shortened int
 	// NotDurable counts the vbuckets whose new chain has no majority.
 	NotDurable int
 	// Lost are the vbuckets without any copy.
 	Lost []uint16
-	// InDoubt are the promoted vbuckets whose new active has a finding.
+	// InDoubt lists the promoted vbuckets whose new active isn't known to be good, according to the
+	// vbucket's finding.
 	InDoubt []uint16
 }
 
@@ -38,14 +39,16 @@ type FailoverResult struct {
 type Risk uint8
 
 const (
-	// RiskNothing may only lose the last few seconds of plain writes.
+	// RiskNothing only accepts what any failover may lose: the plain writes of the last few
+	// seconds.
 	RiskNothing Risk = iota
-	// RiskDurable may also lose durable writes that only the failed-over nodes have confirmed.
+	// RiskDurable also accepts the loss of durable writes that only the failed-over nodes have
+	// confirmed. A survivor must still be in sync.
 	RiskDurable
 	// RiskEmptied is for nodes that are proven to have lost their copies. It accepts the loss of
-	// those copies, but no other loss.
+	// whatever only those copies had, but no other loss.
 	RiskEmptied
-	// RiskAll may lose anything.
+	// RiskAll accepts any loss.
 	RiskAll
 )
 
@@ -60,8 +63,9 @@ func RiskOf(r cluster.FailoverRequest) Risk {
 	return RiskNothing
 }
 
-// Failover replaces nodes in all chains of a bucket. It does not need the nodes
-// themselves to respond.
+// Failover takes the given nodes out of all chains of a bucket, and promotes replicas in place of
+// their actives. Those nodes needn't respond. A vbucket is held if failing it over could lose more
+// than the given risk accepts.
 func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, risk Risk) FailoverResult {
 	f := r.failover(bucket, nodes, risk)
 	if f.begin(ctx) {
@@ -74,16 +78,20 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// Restart the workers of the nodes that are still in the map. Otherwise these nodes wouldn't be
+	// The failover has stopped the workers of the failed-over nodes. Start them again for the nodes
+	// that are still in the map, because vbuckets were held. Otherwise these nodes wouldn't be
 	// polled until the janitor may run, and the status wouldn't show if one of them crashed.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
 }
 
-// DryRun returns what [Repairer.Failover] would do now, and changes no copy. It doesn't wait for
-// nodes that are down or slow, and reports their vbuckets as held, although a real failover might
-// not need them. Unless forecast is set, the tracker records the poll.
+// DryRun returns what [Repairer.Failover] would do now, but changes no copy and no chain. It
+// doesn't wait for survivors that are down or slow. It reports their vbuckets as held, although a
+// real failover might be able to do without them.
+//
+// The function up reports whether a node is worth asking. The argument forecast means that no
+// failover is about to follow, so the poll must not be recorded in the tracker: see [run].forecast.
 func (r *Repairer) DryRun(
 	ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool,
 ) FailoverResult {
@@ -91,7 +99,7 @@ func (r *Repairer) DryRun(
 	f.doc, f.forecast = doc, forecast
 	if p, err := f.pollSurvivors(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.check(err) {
 		for node, answer := range p.answers {
-			answer.Streams = nil // a failover ends them first
+			answer.Streams = nil // a real failover would end the streams first
 			p.answers[node] = answer
 		}
 		for _, d := range f.decideAll(ctx, p) {
@@ -109,25 +117,32 @@ func (r *Repairer) failover(bucket string, nodes []string, risk Risk) *failover 
 	}
 }
 
+// failover is a run that fails nodes over.
 type failover struct {
 	*run
+	// nodes are the nodes that are being failed over.
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// blocked has the nodes on which this failover has blocked writes.
+	// blocked has the failed-over nodes on which this failover has blocked writes, and has to allow
+	// them again at its end: see quiesce.go.
 	blocked map[string]*workercmd.Block
-	// silent lists the unresponsive nodes, and slow the nodes that are too slow to be asked: see
-	// findSlow.
+	// silent lists the failed-over nodes that don't respond. The failover doesn't try to demote
+	// their actives. slow lists the failed-over nodes that are too slow to be asked to block
+	// writes: see [failover.findSlow].
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
-	// unreachable are the nodes whose agents could not be reached to stop their workers. These
-	// agents start no new work after the time in dropped.
+	// unreachable lists the failed-over nodes whose workers couldn't be stopped, because their
+	// agents didn't answer. Those workers may still be carrying out the commands of a move.
 	unreachable []string
-	dropped     time.Time
+	// dropped is the time by which all those agents will have discarded their queued commands. They
+	// start no new takeover after that.
+	dropped time.Time
 }
 
-// begin reports whether the bucket can be changed at all.
+// begin takes an epoch, stops the workers of the failed-over nodes, and prepares the workers of the
+// other servers. It reports whether the failover can go on.
 func (f *failover) begin(ctx context.Context) bool {
 	if !f.check(f.claim(ctx, "failover")) {
 		return false
@@ -154,9 +169,12 @@ func (f *failover) begin(ctx context.Context) bool {
 	return f.expel(ctx)
 }
 
-// expel ends takeovers by the nodes in f.unreachable, whose copies could otherwise become active
-// after the survivors were queried. Only moves take over vbuckets, so there is nothing to end if
-// the bucket has no target map. A survivor on which this step fails is treated as unresponsive.
+// expel ends any takeovers by the failed-over nodes whose agents are unreachable. Otherwise a copy
+// on such a node could take over from a survivor after the survivors were polled. Only moves make
+// takeovers, so there is nothing to end if the bucket has no target map.
+//
+// expel reports whether the failover can go on. A survivor on which this step fails is treated as
+// unresponsive.
 func (f *failover) expel(ctx context.Context) bool {
 	if len(f.unreachable) == 0 || f.doc.Target == nil {
 		return true
@@ -178,9 +196,12 @@ func (f *failover) expel(ctx context.Context) bool {
 	return true
 }
 
+// replace is the main part of a failover. It polls the survivors, decides on each vbucket, stores
+// the new chains, and carries out the decisions.
 func (f *failover) replace(ctx context.Context) {
-	// A survivor may receive data until its streams from the failed-over nodes have ended. If it
-	// fails to end them, it counts as not answering.
+	// A survivor may receive data until its streams from the failed-over nodes have ended, so its
+	// copies can only be compared after that. If it fails to end those streams, it counts as not
+	// answering.
 	f.ready, _ = f.sendAll(ctx, f.Limits.Query, f.ready, "ending streams", workercmd.EndStreams{Token: f.token, Producers: f.nodes})
 	l := f.poll(ctx, f.ready)
 	f.responsive = slices.Sorted(maps.Keys(l.answers))
@@ -206,16 +227,19 @@ func (f *failover) replace(ctx context.Context) {
 	p.closeStreams(ctx)
 	f.demote(ctx, p)
 	p.setStates(ctx)
-	p.openStreams(ctx) // the next repair takes care of refused streams
+	p.openStreams(ctx) // the next repair deals with any stream that needs a rollback
 }
 
 // streamTimeout is how long a failover waits for the streams from its new actives. Clients are
 // served by then, and a link that hangs must not make the failover slow or incomplete.
 const streamTimeout = time.Second
 
-// dismiss excludes unresponsive survivors whose confirmed writes are all on an in-sync copy, so
-// that the failover need not wait for them. It does nothing if a move may have been running,
-// because the move could have sent them more data than they have confirmed.
+// dismiss excludes the survivors that haven't answered, so that the failover needn't wait for them.
+// It only does so for vbuckets in which a copy that is in sync has every write that those survivors
+// have confirmed: see [insync.Tracker.Dismiss].
+//
+// It does nothing if a move may have been running, because the move could have sent those survivors
+// more data than they have confirmed.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	if f.doc.Target != nil {
 		return nil
@@ -241,8 +265,9 @@ func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, p.answers, confirmed) })
 }
 
-// recordTakenOver records a possible loss for vbuckets that the failed-over nodes may have taken
-// over. The check before the failover is not enough, because a takeover may have finished since.
+// recordTakenOver records a possible loss for the vbuckets that a failed-over node may have taken
+// over in a move, without the map showing it: see [insync.TakenOver]. The check before the failover
+// looks for these too, but a takeover may have finished since.
 func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
 		for _, loss := range insync.TakenOver(f.doc, f.nodes, p.serves) {
@@ -255,14 +280,17 @@ func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	})
 }
 
-// serves reports whether clients can write to a copy. The copy's state alone is no proof: a
-// restarted engine may not have persisted its last state change.
+// serves reports whether clients can write to a copy. It isn't enough that the copy is active. An
+// engine may not have persisted its last change of state, so after a restart a former active may be
+// active again. Its node doesn't admit clients then.
 func (p *poll) serves(key insync.Key) bool {
 	return p.answers[key.Node].Admits && p.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
 
 func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
-	if err := f.readFindings(ctx); err != nil { // a failover goes ahead: it deletes no copy
+	if err := f.readFindings(ctx); err != nil {
+		// The failover goes ahead without the findings. It deletes no copy, so it can't destroy the
+		// only intact one.
 		f.log("failover").Warn("findings_unreadable", "err", err)
 	}
 	decisions := make([]FailoverDecision, len(p.doc.Map))
@@ -320,10 +348,12 @@ func (f *failover) addToResult(d FailoverDecision) {
 	}
 }
 
-// demote sets the active copies on the failed-over nodes to dead. It runs after all streams from
-// these nodes have ended, and before other copies become active. It skips unresponsive nodes and
-// doesn't wait for slow ones: the janitor demotes those later. A quiesced node that could not be
-// demoted keeps refusing clients.
+// demote sets the copies that the failed-over nodes have lost to dead, if they are still active. It
+// runs after all streams from these nodes have ended, and before other copies become active.
+//
+// It skips unresponsive nodes, and doesn't wait for slow ones. The janitor demotes their copies
+// later. If writes were blocked on a node, and its copies could not be demoted, the node stays
+// blocked.
 func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
@@ -337,7 +367,8 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 	maps.DeleteFunc(f.blocked, func(node string, _ *workercmd.Block) bool { return failed[node] != nil })
 }
 
-// end releases the bucket. Nodes that no chain names any more are removed from its servers.
+// end releases the bucket's workers, and publishes the new map. Failed-over nodes that no chain
+// names any more are removed from the bucket's servers, and from its target map.
 func (f *failover) end(ctx context.Context) {
 	f.release(ctx)
 	_, err := f.Maps.UpdateClaimed(ctx, f.bucket, f.token.Epoch, func(d *store.BucketDoc) error {
@@ -352,20 +383,23 @@ func (f *failover) end(ctx context.Context) {
 	f.Maps.Publish(ctx, f.bucket)
 }
 
-// checkTimeout is how long a check waits for nodes that should be up. A failover must not wait for
-// a node that has just frozen.
+// checkTimeout is how long the polls before and after a failover wait for nodes that should be up.
+// It is short, because a failover must not be held up by another node that has just frozen.
 const checkTimeout = 2 * time.Second
 
-// maxCheckPolls is the maximum number of polls in a check. A replica that has caught up is only
-// recognised at the next poll.
+// maxCheckPolls is the maximum number of polls in a dry run. One poll may not be enough, because
+// under load it takes a second poll to see that a replica has caught up.
 const maxCheckPolls = 3
 
-// pollSurvivors polls survivors, and polls them again while the result shows a possible loss.
+// pollSurvivors makes the poll for a dry run, and puts the possible losses into the run's result.
+// As long as there are any, it polls again, up to [maxCheckPolls] times in all.
 func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {
 		p = f.pollOf(f.now(), f.queryWithin(ctx, checkTimeout, survivors))
-		_ = f.recheck(ctx, p.answers) // the vbuckets that need these nodes are reported as held
+		// The errors of nodes that have just died are ignored here. The vbuckets that need those
+		// nodes are reported as held.
+		_ = f.recheck(ctx, p.answers)
 		if err := f.observe(ctx, p.asked, p.answers); err != nil {
 			return nil, err
 		}

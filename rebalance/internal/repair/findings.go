@@ -12,15 +12,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// readFindings sets r.found.
+// readFindings reads the bucket's findings into r.found, without changing them.
 func (r *run) readFindings(ctx context.Context) (err error) {
 	r.found, err = r.Findings.Of(ctx, r.doc)
 	return err
 }
 
-// updateFindings removes the copies that no longer exist from the findings, adds those that have
-// turned up, and sets r.found. It must precede the creation of any copy, which would be mistaken
-// for the one before it.
+// updateFindings brings the bucket's findings up to date with a poll, and keeps the result in
+// r.found. It removes the copies that no longer exist, and adds the copies that have turned up. If
+// a copy is gone that may have been the only intact one, it records a possible loss.
+//
+// It must be called before any copy is created. Otherwise a new copy would be mistaken for the
+// earlier copy on the same node.
 func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
 	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
 		r.found = found
@@ -41,7 +44,9 @@ func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.C
 		}
 		return r.Lose(ctx, r.doc, loss)
 	})
-	if errors.Is(err, findings.ErrNotStored) { // clients may be waiting for this repair
+	if errors.Is(err, findings.ErrNotStored) {
+		// The changed findings still apply in this manager. The repair goes on, because clients may
+		// be waiting for it.
 		r.log("janitor").Warn("findings_not_stored", "err", err)
 		return nil
 	}

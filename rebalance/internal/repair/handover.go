@@ -20,15 +20,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that hands over takes working replicas out of their chains. If it had simply stopped, they
-// would have made up for a second fault, so these rules do that instead:
+// In a handover, a node that is about to stop moves its actives away, and is then failed over. That
+// takes working replicas out of their chains. If the node had simply stopped, its copies would have
+// stayed in their chains, and could have made up for a second fault, such as a crash of the new
+// active. Three rules make sure that a handover is no less safe:
 //
-//   - The actives persist all that the node has before it leaves: [failover.awaitDisks]. A node
-//     that asks for permission stays unless all other copies have done so:
-//     [Repairer.AwaitPersisted].
-//   - If the remaining copies vanish, the vbucket waits for the node's: [view.decideWithoutData].
-//   - If the node still has more than an active that has lost writes, its return keeps that copy
-//     for the operator: [poll.discardable].
+//   - Before the node leaves, the new actives persist everything that it has: see
+//     [failover.awaitDisks]. If the node has asked for permission to stop, it only gets it once all
+//     other copies have persisted those writes: see [Repairer.AwaitPersisted].
+//   - If the remaining copies of a vbucket vanish, the vbucket waits for the node's old copy: see
+//     [view.decideWithoutData].
+//   - If an active loses writes that the node still has, the node's return keeps that copy for an
+//     operator, instead of discarding it: see [poll.discardable].
 
 // handedOver returns the nodes that have left the bucket in a handover, and whose return is not
 // complete.
@@ -40,15 +43,19 @@ func (r *run) handedOver() []string {
 }
 
 const (
-	// diskTimeout is short, because durable writes may hang during that wait.
+	// diskTimeout is the timeout of [failover.awaitDisks]. It is short, because durable writes may
+	// hang during that wait.
 	diskTimeout = 2 * time.Second
-	// diskStallTimeout is how long a wait for disks goes on while no vbucket finishes it.
+	// diskStallTimeout ends a wait for disks if not a single vbucket has become ready for that
+	// long.
 	diskStallTimeout = time.Minute
 )
 
 var errDisksStalled = errors.New("no progress for a minute")
 
-// awaitDisks must be called after the streams into the leaving nodes have ended.
+// awaitDisks waits until the actives have persisted their changes, in the vbuckets that have a copy
+// on a node that leaves in a handover. It must be called after the streams into the leaving nodes
+// have ended, so that those nodes can have nothing newer.
 func (f *failover) awaitDisks(ctx context.Context) {
 	leaving := lists.Intersect(f.nodes, f.handedOver())
 	concerns := func(c vbmap.Chain) bool {
@@ -57,21 +64,27 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
-	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil { // the return compares the copies in any case
+	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil {
+		// The failover goes ahead all the same. When the node returns, its copies are compared with
+		// the actives in any case.
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
 }
 
-// AwaitInherited waits until the durable writes that new actives have inherited from nodes no
-// longer depend on these nodes:
+// AwaitInherited is called after the given nodes have handed their actives over, and before they
+// leave. It waits until the durable writes that the new actives have inherited no longer depend on
+// these nodes. That takes two things:
 //
-//   - They are on the new active's disk. A write that only had to be persisted by its active may
-//     otherwise be on no disk that stays.
-//   - They are committed, in the chains that have no majority without these nodes. Such writes have
-//     no timeout, so their keys would refuse reads and writes until the chain has a majority again.
+//   - The writes are on the new active's disk. Otherwise a write that only had to be persisted by
+//     its active might be on no disk that stays.
+//   - The writes are committed, in the chains that have no majority without these nodes. An
+//     inherited write has no timeout, so its key would otherwise refuse reads and writes until the
+//     chain has a majority again.
 //
-// The nodes still replicate meanwhile, so clients don't notice the wait. Only the first condition
-// can make it fail, because the nodes may be leaving for the very disk that a commit waits for.
+// The nodes still replicate meanwhile, so clients don't notice the wait. AwaitInherited only
+// returns an error if the first condition isn't met. A commit may be waiting for the disk of a
+// leaving node, and that disk may be the very reason why the node is leaving. If one of the nodes
+// is already known to fail to write, AwaitInherited doesn't wait at all.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return nil
@@ -89,8 +102,9 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 	return notOnDisk
 }
 
-// AwaitPersisted waits until all copies of a bucket, except those on leaving, have persisted all
-// writes that were acknowledged before the call. leaving must have no active.
+// AwaitPersisted waits until the copies of a bucket have persisted all writes that were
+// acknowledged before the call. It doesn't wait for the copies on the node in the argument leaving.
+// That node must have no active.
 func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leaving string) error {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -106,7 +120,9 @@ func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leav
 	return err
 }
 
-// A copyCheck returns the positions in a chain of the copies that a wait for high is waiting for.
+// A copyCheck is the condition that [run.awaitCopies] waits for in one vbucket. The argument high
+// is the seqno that the active had when the wait began. The result lists the copies that are still
+// behind, by their positions in the chain, so 0 is the active. It is nil once the condition is met.
 type copyCheck func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int)
 
 func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int) {
@@ -118,7 +134,8 @@ func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) 
 	return behind
 }
 
-// ofActive turns a condition into a check that blames the active.
+// ofActive turns a condition into a [copyCheck] that names the active as being behind for as long
+// as the condition isn't met.
 func ofActive(isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool) copyCheck {
 	return func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) []int {
 		if isDone(high, active, replicas) {
@@ -132,7 +149,8 @@ func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
 	losesMajority := func(c vbmap.Chain) bool {
 		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, leaving...)), len(c)) && !slices.Contains(leaving, c.Active())
 	}
-	// A replica only confirms whole snapshots, and the last may end after the first round's seqno.
+	// Wait twice. A replica only confirms whole snapshots, and its last snapshot may end after the
+	// seqno that the first wait aims for.
 	for range 2 {
 		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, ofActive(canCommit)); err != nil {
 			return err
@@ -152,22 +170,31 @@ func (r *run) awaitDurableOnDisk(ctx context.Context, leaving []string) error {
 	return fmt.Errorf("in %q, durable writes have not reached the disk of %s: %w", r.bucket, advice.And(slow), err)
 }
 
-// hasDurableOnDisk reports whether the active has persisted its durable writes up to a seqno. Its
-// prepared seqno stops at a write that waits for its disk, even if others have confirmed more.
+// hasDurableOnDisk reports whether an active has persisted all its durable writes up to the seqno
+// high. The active's prepared seqno alone doesn't show where its durable writes end. That seqno
+// stops at a write that is waiting for the active's disk, even if the replicas have confirmed later
+// writes. So the seqno of the last completed write counts too.
 func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool {
 	return active.Persisted >= min(high, max(active.HighPrepared, active.Completed))
 }
 
-// canCommit reports whether no durable write up to a seqno is waiting for a disk. The active's
-// seqnos can't always show that, because a backfill raises the prepared seqno too.
+// canCommit reports whether no durable write up to the seqno high is waiting for a disk. The active
+// must have persisted that seqno. In addition, it must either have completed all its durable writes
+// up to there, or all replicas must have persisted the seqno too.
+//
+// The second alternative is needed because a backfill raises the prepared seqno too. The active may
+// then seem to have a pending write for ever.
 func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
 	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
 }
 
-// awaitCopies polls nodes until check has found no copy behind, for each vbucket whose chain is
-// concerned. high is the active's seqno in the first poll. If time runs out, it also returns the
-// nodes that are known to be behind.
+// awaitCopies polls the given nodes until a check has passed for each of some vbuckets. The
+// function concerns selects these vbuckets by their chains. The check is given the seqno that the
+// active had in the first poll.
+//
+// If the context ends, or the wait stalls, awaitCopies returns an error, together with the nodes
+// that are known to be behind.
 func (r *run) awaitCopies(
 	ctx context.Context, nodes []string, concerns func(vbmap.Chain) bool, check copyCheck,
 ) (behind []string, err error) {
@@ -215,7 +242,8 @@ func (r *run) awaitCopies(
 	return nil, nil
 }
 
-// oldCopiesOn returns the nodes that may have a copy from before their handover.
+// oldCopiesOn returns the nodes that may still have a copy from before their handover. There are
+// none if the bucket may be ephemeral, because its copies don't survive the node's stop.
 func (r *run) oldCopiesOn(ctx context.Context) []string {
 	nodes := r.handedOver()
 	if len(nodes) > 0 && r.MayBeEphemeral != nil && r.MayBeEphemeral(ctx, r.bucket) {
@@ -224,14 +252,19 @@ func (r *run) oldCopiesOn(ctx context.Context) []string {
 	return nodes
 }
 
-// recordFallback records a loss if a vbucket has only the old copies on nodes left.
+// recordFallback records a possible loss if a decision empties a chain in order to wait for the old
+// copies on the given nodes: see [view.decideWithoutData]. Those copies lack everything that was
+// written after the handover.
 func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
 	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
 		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)
 	}
 }
 
-// discardable returns, by vbucket, the nodes whose diverged copies may be deleted.
+// discardable returns a function that lists the nodes whose diverged copies of a vbucket may be
+// deleted. Normally these are the nodes in [Options].Discard. But if the vbucket has a possible
+// loss in its history, the nodes that return from a handover are spared, because their copies may
+// have the lost writes.
 func (p *poll) discardable() func(vb uint16) []string {
 	spared, hasLoss := lists.Intersect(p.options.Discard, p.handedOver()), map[uint16]bool{}
 	if len(spared) > 0 {

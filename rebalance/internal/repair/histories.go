@@ -17,8 +17,9 @@ import (
 // Failover logs are only read when a decision needs them. After a crash they are needed for every
 // vbucket of the node, while clients are waiting, so they are read in batches.
 
-// decideEach calls decide for each vbucket. It reads the failover logs that the holds ask for, and
-// decides those vbuckets again, until no new logs are needed.
+// decideEach calls the function decide for each vbucket. If the resulting holds ask for failover
+// logs, it reads those logs, and calls decide again for those vbuckets. It repeats that until no
+// more logs are needed.
 func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 	all := make([]uint16, len(p.doc.Map))
 	for vb := range all {
@@ -34,7 +35,9 @@ func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 			return len(unread) == 0
 		})
 		p.addHistories(ctx, needed)
-		if len(p.silent) > silent { // earlier decisions may rely on that node's answer
+		if len(p.silent) > silent {
+			// A node has stopped answering, so its answer to the poll no longer counts. Any earlier
+			// decision may have relied on that answer.
 			undecided = all
 		}
 	}
@@ -49,8 +52,8 @@ func (p *poll) unreadLogs(vb uint16, hold *Hold) []string {
 	return lists.Keep(hold.Nodes, func(node string) bool { _, known := p.histories[insync.Key{VB: vb, Node: node}]; return !known })
 }
 
-// addHistories reads the failover logs of the vbuckets that needed lists for each node. A log that
-// can't be read is recorded as empty.
+// addHistories reads failover logs, and adds them to the poll. The argument needed lists the
+// vbuckets to read on each node. A log that can't be read is recorded as empty.
 func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	read, silent := engineconn.Each(slices.Sorted(maps.Keys(needed)), func(node string) ([]workercmd.History, error) {
 		return p.readHistories(ctx, node, needed[node])
@@ -67,9 +70,11 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	}
 }
 
-// addHistory records the failover log of a copy. For an active copy it also updates the seqnos:
-// clients may have written to it while the nodes were queried, which would make other copies seem
-// to be ahead.
+// addHistory records the failover log of a copy. For an active it also updates the seqnos. Clients
+// may have written to the active while the nodes were polled, which would otherwise make other
+// copies seem to be ahead.
+//
+// If the log shows that the engine has restarted since the poll, the node counts as silent instead.
 func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]

@@ -16,11 +16,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file gathers the evidence for package insync.
+// This file polls the nodes on behalf of package insync, and adds what the tracker needs to know
+// beyond their answers: when silent nodes were last heard from, and how old the files of restarted
+// nodes are.
 
 // Watch polls the copies of a bucket, and records which replicas keep up. It must be called every
-// [insync.WatchInterval], waits no longer than that for the copies, and may run at the same time as
-// anything else.
+// [insync.WatchInterval], and waits no longer than that for the nodes' answers. It may run at the
+// same time as a repair, a failover or a rebalance.
 func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	var version uint64
 	if err := r.withRecord(ctx, doc, func(record *record) error { version = record.version; return nil }); err != nil {
@@ -45,8 +47,9 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	})
 }
 
-// update calls [Repairer.track] for the run's bucket, and refreshes r.known. In a forecast, it only
-// changes r.known.
+// update calls f with the tracker of the run's bucket, and stores the changed facts, like
+// [Repairer.track]. It then refreshes the run's own copy of the tracker, r.known. In a forecast, it
+// only applies f to that copy.
 func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	switch {
 	case !r.forecast:
@@ -79,7 +82,9 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 		for _, node := range r.doc.Servers {
 			switch answer, answered := answers[node]; {
 			case answer.Admits:
-			case answered: // it has been restarted, and may have served clients long after the last poll
+			case answered:
+				// The node has restarted. It may have served clients until long after the last
+				// poll.
 				t.LastHeard(node, r.Workers.Interrupted(node))
 			case !r.Workers.Heard(node):
 				t.LastHeard(node, r.Workers.LastHeard(node))
@@ -96,10 +101,13 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 	})
 }
 
-// correctLoaded does for agents before release 1.3 what [engineconn.LoadedSeqnos] does in later
-// ones. Those agents report 0 as loaded if a copy's first checkpoint has been displaced, so the
-// copy would seem to share no history with its replicas. The tracker keeps the seqnos from the
-// first answer of an incarnation, so correctLoaded fails if a node stops answering meanwhile.
+// correctLoaded corrects the seqnos that restarted actives had in their files, in answers from
+// agents before release 1.3. If a copy's first checkpoint has been displaced, those agents report
+// the seqno 0, so the copy would seem to share no history with its replicas. correctLoaded uses the
+// start of the copy's newest branch instead, as [engineconn.LoadedSeqnos] does in later agents.
+//
+// It fails if a node stops answering meanwhile. The tracker keeps these seqnos from the first
+// answer of an incarnation, so it must never get an uncorrected answer.
 func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Copies) (map[string]workercmd.Copies, error) {
 	var unknown map[string][]uint16
 	if err := r.peek(ctx, r.doc, func(t *insync.Tracker) { unknown = t.LoadedUnknown(answers) }); err != nil || len(unknown) == 0 {
@@ -160,13 +168,16 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 // the replica has reached it.
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
-// confirm polls again after a change, because the next failover may be refused until the tracker
-// has seen the effects of the change. It only waits between polls if a replica is about to be
-// proven in sync, and leaves other replicas to the next janitor run. A node that doesn't answer is
-// not polled again.
+// confirm polls the given nodes again after a run, so that the tracker sees what the run has
+// achieved. Until it has, the next failover may be refused. The argument changed asks for at least
+// one poll, even if the tracker isn't waiting for anything.
+//
+// The first polls follow each other at once. confirm only waits for a later poll if that is likely
+// to complete a proof about the voters: see [insync.Tracker.Proving]. Anything else is left to the
+// janitor's next run. A node that doesn't answer is not polled again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
-	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change
+	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change
 	for _, delay := range confirmDelays {
 		if err != nil || (delay == 0 && !changed && !r.known.Unsettled()) || (delay > 0 && !r.known.Proving(r.doc.Map, answers)) {
 			break

@@ -22,17 +22,22 @@ import (
 // poll holds the nodes' reports on a bucket's copies at one time.
 type poll struct {
 	*run
-	asked     time.Time
-	answers   map[string]workercmd.Copies
+	// asked is when the query was sent.
+	asked time.Time
+	// answers has an entry for each node that has answered.
+	answers map[string]workercmd.Copies
+	// histories has the failover logs that have been read since the poll. A log that couldn't be
+	// read has an empty entry, so that it isn't requested again.
 	histories map[insync.Key][]kv.FailoverEntry
-	// silent lists the nodes that have stopped responding since the poll. They are not queried
-	// again, and are treated as if they had never answered, because their reports on active copies
-	// may be outdated.
+	// silent has the nodes that have answered the poll, but have failed a later request or have
+	// restarted. They are not queried again. Decisions treat them as if they had never answered,
+	// because what they have reported about their actives may be outdated.
 	silent engineconn.Failed
-	// cloned are the nodes whose Copies map has been cloned and may be modified. The other maps are
-	// shared with the tracker.
+	// cloned lists the nodes whose answers have their own map of copies, which may be modified. The
+	// maps in the other answers are shared with the tracker, and must not be.
 	cloned []string
-	// lowerTTLs has the result of [poll.readTTLs], by node.
+	// lowerTTLs lists, by node, the vbuckets whose old copies have a lower maximum TTL than the
+	// bucket. [poll.readTTLs] sets it.
 	lowerTTLs map[string][]uint16
 }
 
@@ -56,7 +61,8 @@ func (r *run) queryWithin(ctx context.Context, timeout time.Duration, nodes []st
 	return answers
 }
 
-// poll queries nodes, and reports the ones that did not answer as a problem.
+// poll queries the given nodes, and records a problem in the run's result for those that don't
+// answer.
 func (r *run) poll(ctx context.Context, nodes []string) *poll {
 	asked := r.now()
 	answers, failed := r.query(ctx, nodes)
@@ -72,13 +78,15 @@ func (r *run) pollOf(asked time.Time, answers map[string]workercmd.Copies) *poll
 
 func (p *poll) hasAnswered(node string) bool { _, ok := p.answers[node]; return ok }
 
-// tokenFor returns the token for commands that rely on a node's answer.
+// tokenFor returns the token for a command that relies on a node's answer. The token names the
+// incarnation that has answered, so the command fails if the engine has restarted since.
 func (p *poll) tokenFor(node string) workercmd.Token {
 	token := p.token
 	token.Load = p.answers[node].Load
 	return token
 }
 
+// caseOf collects what the poll and the tracker say about one vbucket.
 func (p *poll) caseOf(vb uint16) Case {
 	c := Case{VB: vb, Chain: p.doc.Map[vb], Servers: p.doc.Servers, Unfenced: p.unfenced[vb], Copies: make(map[string]Copy, len(p.answers))}
 	c.Finding = p.found[vb]
@@ -119,9 +127,10 @@ func (p *poll) caseOf(vb uint16) Case {
 	return c
 }
 
-// canReplaceActive reports whether the active may have lost changes in a restart, but its replicas
-// are the best copies left. As in a failover, servers outside the chain then don't matter:
-// only a move could have made one of them active, and a move leaves a fast-forward chain.
+// canReplaceActive reports whether a vbucket's active may have lost changes in a restart, and its
+// replicas are known to be the best copies left. The decision then needn't wait for servers outside
+// the chain, just as in a failover. Only a move could have made one of their copies active, and an
+// unfinished move leaves a fast-forward chain behind.
 func (p *poll) canReplaceActive(c Case) bool {
 	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
@@ -134,8 +143,9 @@ func isUnanswered(err error) bool {
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
 }
 
-// Readmit returns the changes that add the copies on the joining nodes to a bucket's chains, as
-// decided by the function [Readmit]. The workers of these nodes must be running.
+// Readmit returns the changes of chains that put the old copies on the joining nodes back to use,
+// as the function [Readmit] decides. It records these changes in the tracker, but the caller has to
+// store them in the map. The workers of the joining nodes must be running.
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -180,8 +190,9 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	})
 }
 
-// Differences lists how the copies in answers differ from wanted. A copy that is in no chain only
-// counts if its node is leaving: on other nodes the next repair deletes it.
+// Differences describes how the copies and streams in the nodes' answers differ from the wanted
+// map, with one line for each difference. A copy that is in no chain only counts if its node is
+// listed in the argument leaving. On any other node, the next repair deletes such a copy.
 func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {

@@ -7,11 +7,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// Promotions remembers the seqnos at which copies became active. An engine starts the new branch at
-// the last seqno on disk, even if the copy has more data in memory. Judging by such a failover log,
-// a node that is added back seems to have writes that no other node has. The real seqno is only
-// kept in the manager's memory. A later manager doesn't know it, and therefore keeps the seemingly
-// diverged copies.
+// Promotions remembers the seqnos at which copies were promoted, to correct their failover logs.
+//
+// When an engine promotes a copy, it starts the new branch at the last seqno on disk, even if the
+// copy has more data in memory. Its failover log then claims that the later changes belong to the
+// new branch. If the old active is added back, it has those changes on the old branch, so it seems
+// to have writes that no other node has.
+//
+// The real seqno is only kept in this manager's memory. A later manager doesn't know it, and
+// therefore keeps the copies that seem to have diverged.
 type Promotions struct {
 	// branches maps each [bucketVB] to a kv.FailoverEntry: the latest branch for which the engine
 	// has logged too low a start seqno.
@@ -28,8 +32,8 @@ func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry)
 	p.branches.Store(bucketVB{bucket, vb}, branch)
 }
 
-// Corrected returns log with the real start seqno of the remembered branch, capped at the start of
-// the next branch.
+// Corrected returns a vbucket's failover log, with the remembered branch starting at its real
+// seqno. That seqno is capped at the start of the next branch. The given log is not modified.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
 	value, known := p.branches.Load(bucketVB{bucket, vb})
 	branch, _ := value.(kv.FailoverEntry)

@@ -16,16 +16,22 @@ import (
 )
 
 // A node that is failed over may still be alive. Cutting it off at once would lose its last plain
-// writes. Durable writes would survive, because the new active commits them again. But the old
-// active's own commits would be at seqnos that no other node has, and would look like lost writes
-// forever. So the node first stops taking writes, and its replicas get a moment to catch up. It
-// still serves deletes and touches, which may then be lost, like the writes of a node that is cut
-// off.
+// writes. Its durable writes would survive, because the new active commits them again. But the old
+// active's own commits would be at seqnos that no other node has, so its copy would for ever seem
+// to have writes that were lost.
+//
+// So the failover first quiesces the node: it makes the node refuse writes, and gives its replicas
+// a moment to catch up. The node still serves deletes and touches meanwhile. These may be lost,
+// like the writes of a node that is cut off.
 
-// findSlow finds the nodes that are too slow to be quiesced. A slow node might block clients
-// without confirming the block, and would then stop serving vbuckets that are held for an
-// unresponsive survivor. Call findSlow before stopping the nodes' workers, because the nodes miss
-// every poll after that.
+// findSlow finds the failed-over nodes that are too slow to be quiesced, because they have missed
+// the last poll. Such a node might block writes, but fail to answer in time. The failover then
+// wouldn't lift the block, and the node would stop serving the vbuckets that it keeps because they
+// are held. That is only to be feared if another server has missed the poll too, since vbuckets are
+// held for a survivor that doesn't answer.
+//
+// findSlow must be called before the nodes' workers are stopped, because the nodes miss every poll
+// after that.
 func (f *failover) findSlow() {
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
@@ -46,7 +52,9 @@ func (f *failover) quiesce(ctx context.Context) {
 			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), actives, others))
 		})
 		if block != nil {
-			err = nil // comparing the copies will show whether everything has arrived
+			// Writes are blocked, so it doesn't matter if the wait has failed. The comparison of
+			// the copies will show whether everything has arrived.
+			err = nil
 		}
 		return block, err
 	})
@@ -55,9 +63,9 @@ func (f *failover) quiesce(ctx context.Context) {
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
-// admit readmits clients on the quiesced nodes, so that these nodes can serve the vbuckets that got
-// no new active, and redirect clients for the rest. It publishes the new map first, because a node
-// gets no more maps once it is removed from the bucket's servers.
+// admit lets clients write to the quiesced nodes again. These nodes can then serve the vbuckets
+// that have got no new active, and redirect clients for the others. admit publishes the new map
+// first, because a node gets no more maps once it has been removed from the bucket's servers.
 func (f *failover) admit(ctx context.Context) {
 	if len(f.blocked) == 0 {
 		return
@@ -73,9 +81,14 @@ func (f *failover) admit(ctx context.Context) {
 	}
 }
 
-// countUnreplicated counts the changes to a node's active vbuckets that no replica has yet, plus
-// one for each vbucket with an undecided durable write. Replicas that do not stream from the node
-// get nothing more, and are not waited for. Nor is the node's disk, unless persists is set.
+// countUnreplicated measures how much a quiesced node has left to replicate. It counts the changes
+// in the node's actives that no replica has yet, and adds one for each vbucket with a durable write
+// that is still undecided. The argument actives has the node's own copies, and others has the
+// answers of the other servers.
+//
+// Replicas that don't stream from the node will get nothing more, so they are ignored. The argument
+// persists says whether the node's disk works. If it doesn't, writes that wait for that disk are
+// ignored too.
 func countUnreplicated(
 	chains vbmap.Map, node string, persists bool, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies,
 ) (count uint64) {
@@ -102,26 +115,31 @@ func countUnreplicated(
 	return count
 }
 
-// hasUndecidedWrites reports whether active may still commit a durable write. A write that requires
-// persistence does not count as prepared until it is on disk. Ephemeral buckets persist nothing.
+// hasUndecidedWrites reports whether an active may still commit a durable write. The argument
+// persists is as in [countUnreplicated].
+//
+// A write that has to be persisted doesn't show in the prepared seqno until it is on disk. So in a
+// vbucket that has had durable writes, any unpersisted change may be such a write. That doesn't
+// apply to an ephemeral bucket, whose persisted seqno is always 0.
 func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||
 		(durable && persists && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno)
 }
 
-// stallTimeout is how long to wait for replicas that make no progress. It is shorter than the
-// timeout for quiescing.
+// stallTimeout is how long a failover waits for the replicas of a quiesced node while they make no
+// progress. It is shorter than the timeout of [Workers].Quiesce.
 const stallTimeout = time.Second
 
-// catchUp tracks the progress of replicas: the lowest count of missing changes so far, and when it
-// was reached.
+// catchUp tracks whether the replicas of a quiesced node make progress. The field least is the
+// lowest count of missing changes so far, and since is when that count was reached.
 type catchUp struct {
 	least uint64
 	since time.Time
 }
 
-// isDone reports whether there is nothing more to wait for.
+// isDone takes the current count of missing changes, and reports whether the wait is over: either
+// nothing is missing, or the count hasn't fallen for [stallTimeout].
 func (c *catchUp) isDone(now time.Time, lacking uint64) bool {
 	if c.since.IsZero() || lacking < c.least {
 		c.least, c.since = lacking, now

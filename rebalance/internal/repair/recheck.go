@@ -10,16 +10,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The nodes don't answer a poll at the same instant. If an active dies just after answering, its
-// replicas may already report that their streams are gone. They would seem to be missing the writes
-// of a live active, could never catch up, and so would block its failover.
+// The nodes don't all answer a poll at the same instant. If an active dies just after it has
+// answered, its replicas may already report that their streams are gone. The poll would then show
+// replicas that are cut off from a live active, so they would get gaps. They could never catch up
+// with the dead active, and their gaps would block its failover. So the producer of a stream that
+// has just been lost is queried once more.
 
 // recheckTimeout only needs to be long enough to detect a refused connection. A node that is merely
 // slow may be alive, so its earlier answer remains valid.
 const recheckTimeout = time.Second
 
-// recheck queries the producers of newly lost streams again. It removes those that fail from
-// answers, as if they had died just before the poll, and returns their errors.
+// recheck queries the producers of newly lost streams again. If such a query fails, recheck removes
+// that producer from the given answers, as if it had died just before the poll. It returns the
+// errors of those producers.
 func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) engineconn.Failed {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()

@@ -14,20 +14,28 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Each bucket has an [insync.Tracker]. This file keeps it in step with the store, and lets other
-// packages use it.
+// Each bucket has an [insync.Tracker]. This file loads that tracker from the store, stores its
+// facts when they change, and lets other packages use it.
 
+// record is a bucket's tracker, together with what is needed to share it between goroutines.
 type record struct {
-	mu      sync.Mutex
-	uuid    string          // of the bucket
-	tracker *insync.Tracker // nil until it has been read
-	// version counts the attempts to store the tracker's facts.
+	// mu guards uuid, tracker and version. It is held during reads from the store and writes to it,
+	// so that records are stored in order.
+	mu sync.Mutex
+	// uuid is the UUID of the bucket that the tracker belongs to. If the bucket is deleted and
+	// created again, it gets another tracker.
+	uuid string
+	// tracker is nil until it has been read from the store.
+	tracker *insync.Tracker
+	// version counts the attempts to store the tracker's facts. If it changes during a poll, the
+	// poll's answers may be older than the facts.
 	version uint64
 	// matched is the last poll in which the copies and topologies matched the map. It saves
 	// comparing them again while the bucket is idle.
 	matched atomic.Pointer[insync.Poll]
-	// interrupted maps nodes to the times of interruptions that the tracker has yet to be told of.
-	// It doesn't need mu, which is held during writes to the store.
+	// interrupted has the interruptions of streams that have yet to be passed to the tracker. It
+	// maps a node to the time of its interruption. It isn't guarded by mu, so that
+	// [Repairer.StreamsInterrupted] never has to wait for the store.
 	interrupted sync.Map
 }
 
@@ -69,7 +77,8 @@ func (r *Repairer) withRecord(ctx context.Context, doc store.BucketDoc, f func(*
 	return f(record)
 }
 
-// track calls f with the tracker of a bucket. On success, all its facts are in the store.
+// track calls f with the tracker of a bucket, and then stores the facts if they have changed. If it
+// returns no error, the caller may act on those facts.
 func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error {
 		f(record.tracker)
@@ -77,8 +86,9 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 	})
 }
 
-// peek calls f with the tracker of a bucket, but stores nothing, so that the status stays accurate
-// while the store refuses writes. No change to a node or the map may rely on the facts that f sees.
+// peek calls f with the tracker of a bucket, but stores nothing. So it still works while the store
+// refuses writes, which keeps the status accurate. The facts that f sees may not be in the store
+// yet, so no change to a node or to the map may rely on them.
 func (r *Repairer) peek(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error { f(record.tracker); return nil })
 }
@@ -95,18 +105,20 @@ func (r *Repairer) store(ctx context.Context, bucket string, record *record) err
 	return err
 }
 
-// Forget drops the record of a bucket whose documents have been deleted.
+// Forget drops the tracker and the stored record of a bucket that has been flushed or deleted.
 func (r *Repairer) Forget(ctx context.Context, bucket string) error {
 	defer r.records.Delete(bucket)
 	return errors.Join(r.Maps.KeepGaps(ctx, bucket, nil), r.Maps.KeepGaps(ctx, bucket+unreadableSuffix, nil))
 }
 
-// Emptied is [insync.Tracker.Emptied].
+// Emptied records that a flush has emptied the copies of a node that refuses clients: see
+// [insync.Tracker.Emptied].
 func (r *Repairer) Emptied(ctx context.Context, doc store.BucketDoc, node string) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Emptied(node) })
 }
 
-// Refused is [insync.Tracker.Refused]. It does nothing until the bucket's copies have been polled.
+// Refused records that a node was found to refuse a bucket's clients at the given time: see
+// [insync.Tracker.Refused]. It does nothing if the bucket's tracker hasn't been loaded yet.
 func (r *Repairer) Refused(bucket, node string, at time.Time) {
 	if found, ok := r.records.Load(bucket); ok {
 		record := found.(*record)
@@ -118,15 +130,17 @@ func (r *Repairer) Refused(bucket, node string, at time.Time) {
 	}
 }
 
-// StreamsInterrupted is [insync.Tracker.StreamsInterrupted] for all buckets. It never waits.
+// StreamsInterrupted records that the streams into a node may just have ended, in all buckets: see
+// [insync.Tracker.StreamsInterrupted]. It never blocks.
 func (r *Repairer) StreamsInterrupted(node string) {
 	for _, found := range r.records.Range {
 		found.(*record).interrupted.Store(node, r.now())
 	}
 }
 
-// Claim claims a bucket for an epoch in which other packages set topologies, such as that of a
-// rebalance.
+// Claim claims a bucket for an epoch in which another package sets topologies, as a rebalance does.
+// Those topologies may name any member of a chain, so Claim first makes all excluded replicas
+// voters again.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)
 	if err != nil {
@@ -138,9 +152,13 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	return r.Maps.Claim(ctx, bucket, epoch)
 }
 
-// Planned must be called before the moves to a bucket's target. It records the loss of the vbuckets
-// that have no chain in the map, but get one. It also stores the purge seqnos of all sources at
-// once, which saves [Repairer.RecordSources] a write for each move.
+// Planned must be called once a rebalance has stored its target map, before the first move. It does
+// two things:
+//
+//   - It records the loss of the vbuckets that have no copy left, because the moves will recreate
+//     them empty.
+//   - It stores the purge seqnos of all the moves' sources in one write. [Repairer.RecordSources]
+//     then only has to write again if one of them has changed.
 func (r *Repairer) Planned(ctx context.Context, doc store.BucketDoc) error {
 	var changes []store.ChainChange
 	for vb, chain := range doc.Target {
@@ -163,18 +181,21 @@ func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.P
 	})
 }
 
-// AfterRestore is [insync.Tracker.AfterRestore].
+// AfterRestore drops the facts that may be false because they come from an older copy of the store:
+// see [insync.Tracker.AfterRestore].
 func (r *Repairer) AfterRestore(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, (*insync.Tracker).AfterRestore)
 }
 
-// Distrust is [insync.Tracker.Distrust].
+// Distrust drops the facts that may be false because a majority of the store's nodes is lost, and
+// records a possible loss: see [insync.Tracker.Distrust].
 func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// RecordSources stores the purge seqnos of the old actives of moves that have built a copy. It must
-// be called before their chains are in the map, or the next manager might trust older purge seqnos.
+// RecordSources stores the purge seqnos of the old actives from which moves have built new copies:
+// see insync/purges.go. It must be called before the new chains are in the map. Otherwise the next
+// manager might use the new copies, but trust older purge seqnos.
 func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error {
 	record := r.record(bucket)
 	vbs, purged := r.readPurges(ctx, bucket, record.sourcesOf(changes))
@@ -205,7 +226,9 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	record := r.record(bucket)
 	record.mu.Lock()
 	defer record.mu.Unlock()
-	if record.tracker == nil { // at worst, a failover is refused until the next janitor run
+	if record.tracker == nil {
+		// Nothing is recorded. At worst, old gaps remain, and a failover is refused until the
+		// janitor's next run.
 		return nil
 	}
 	for _, change := range changes {
@@ -222,7 +245,8 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 	return s, err
 }
 
-// KnownLosses returns the losses that [Repairer.DryRun] would report.
+// KnownLosses returns the losses that are possible if the given nodes are failed over. They are the
+// losses that [Repairer.DryRun] would report if its poll found nothing new.
 func (r *Repairer) KnownLosses(
 	ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool,
 ) (losses []cluster.PossibleLoss, err error) {
@@ -233,7 +257,8 @@ func (r *Repairer) KnownLosses(
 	return losses, err
 }
 
-// Seqnos is [insync.Tracker.Seqnos].
+// Seqnos returns the last known high seqno of each copy in a vbucket's chain: see
+// [insync.Tracker.Seqnos].
 func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (seqnos map[string]uint64, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) { seqnos = t.Seqnos(vb, doc.Map[vb]) })
 	return seqnos, err
@@ -246,7 +271,8 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		before := record.tracker.Clone()
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
-		if err != nil { // the operator hasn't seen them yet
+		if err != nil {
+			// The operator hasn't been shown the losses, so they must stay in the history.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}
@@ -255,7 +281,8 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 	return losses, err
 }
 
-// Sample is [insync.Tracker.Sample] for a bucket.
+// Sample returns a branch that a node's files of a bucket are known to have: see
+// [insync.Tracker.Sample].
 func (r *Repairer) Sample(ctx context.Context, doc store.BucketDoc, node string) (sample insync.Branch, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) { sample = t.Sample(node) })
 	return sample, err

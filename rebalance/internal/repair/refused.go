@@ -29,8 +29,8 @@ func isFinalRefusal(err error) bool {
 // to admit clients.
 type RefusedIncarnation struct{ Bucket, Node, ID string }
 
-// RefusedIncarnations is [insync.Tracker.RefusedIncarnations] for all buckets that have
-// been polled.
+// RefusedIncarnations returns the incarnations that have refused admission, on the nodes that
+// haven't been admitted since. It covers all buckets whose trackers are loaded.
 func (r *Repairer) RefusedIncarnations() (incarnations []RefusedIncarnation) {
 	for bucket, found := range r.records.Range {
 		record := found.(*record)
@@ -45,7 +45,8 @@ func (r *Repairer) RefusedIncarnations() (incarnations []RefusedIncarnation) {
 	return incarnations
 }
 
-// ForgetRefusal is [insync.Tracker.ForgetRefusal].
+// ForgetRefusal clears the record that a node has refused admission: see
+// [insync.Tracker.ForgetRefusal].
 func (r *Repairer) ForgetRefusal(ctx context.Context, doc store.BucketDoc, node string) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.ForgetRefusal(node) })
 }

@@ -30,7 +30,8 @@ type Env struct {
 	Findings *findings.Records
 	Limits   Limits
 	Log      *slog.Logger
-	// MayBeEphemeral is nil if all buckets are persistent.
+	// MayBeEphemeral reports whether a bucket is ephemeral, or its kind can't be found out. It may
+	// be nil if all buckets are persistent.
 	MayBeEphemeral func(ctx context.Context, bucket string) bool
 	// Polled gets the answers to each poll of [Repairer.Watch]. It may be nil.
 	Polled func(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time)
@@ -46,9 +47,9 @@ type Workers interface {
 	// Stop stops the worker of a bucket on a node, and closes its connections. It does not contact
 	// the node.
 	Stop(ctx context.Context, bucket, node string) error
-	// Renew replaces the worker of a bucket on a node that does not answer. All streams into the
-	// node end, and the new worker has none. Renew returns the seqnos that the node had confirmed
-	// by then.
+	// Renew replaces the worker of a bucket on a node whose engine doesn't answer. That ends all
+	// streams into the node, and the new worker has none. Renew returns, by vbucket, the seqno up
+	// to which the node may have confirmed durable writes by then.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
 	// receive messages from its engine.
@@ -60,17 +61,18 @@ type Workers interface {
 	// Interrupted returns when a node that has recovered from an outage was last heard from before
 	// that outage, or the zero time if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped takes the error from a failed Stop, and returns the time by which the node's agent
-	// will have discarded its queued commands. The time is zero if the agent isn't running, and ok
-	// is false if the time is unknown.
+	// Dropped is called if Stop has failed for a node, with Stop's error. It returns the time by
+	// which the node's agent will have discarded its queued commands. The time is zero if the agent
+	// isn't running. The result ok is false if no such time is known.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
-	// Demote makes the active copies among vbs dead. The node needs no worker.
+	// Demote sets a node's copies of the given vbuckets to dead, if they are active. The node needs
+	// no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
-	// Quiesce blocks new writes on a node. It then polls the node's copies until the callback
-	// enough returns true, or a timeout expires. The node needs no worker. The result is nil unless
-	// writes were blocked.
+	// Quiesce makes a node refuse writes. It then polls the node's copies, and passes them to the
+	// function enough, until that function returns true or a timeout expires. The node needs no
+	// worker. The result is nil unless the node is known to have blocked writes.
 	Quiesce(ctx context.Context, bucket, node string, enough func(
 		context.Context, map[uint16]kv.VBucketInfo,
 	) bool) (*workercmd.Block, error)
@@ -79,12 +81,16 @@ type Workers interface {
 	// Newest returns the time of the newest change in a node's active copies, or the zero time if
 	// there is none. The node has to open every data file to answer.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
-	// PurgeSeqnos returns the purge seqnos of a node's copies of vbs, as far as it reports them.
+	// PurgeSeqnos returns the purge seqnos of a node's copies of the given vbuckets. A copy has no
+	// entry if the node doesn't report its purge seqno.
 	PurgeSeqnos(ctx context.Context, bucket, node string, vbs []uint16) (map[uint16]uint64, error)
-	// LowerTTLs returns those of vbs in which a node's copy has a lower effective maximum TTL for
-	// any collection than the bucket's manifest has.
+	// LowerTTLs returns those of the given vbuckets whose copies on a node are behind on a maximum
+	// TTL: for some collection, the limit in effect in the copy is lower than the limit according
+	// to the bucket's manifest.
 	LowerTTLs(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) ([]uint16, error)
-	// Ask sends a command to a worker and returns the answer. It waits at least for timeout.
+	// Ask sends a command to a worker, and returns the answer. It waits for the given timeout, or
+	// for the worker's own timeout if that is longer. It gives up earlier if the node is found to
+	// be down.
 	Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error)
 }
 
@@ -93,21 +99,23 @@ type Maps interface {
 	Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 	NextEpoch(ctx context.Context) (uint64, error)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	// Check returns an error if the map in doc is older than the nodes' maps. It is called once at
-	// the start, without copies, and then in each round with the polled copies.
+	// Check returns an error if the stored map in doc must not be applied, for example because the
+	// nodes have a newer one. A repair calls it once at its start, with nil for the argument
+	// copies, and then in each round with the nodes' answers.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
 	// Changed schedules sending the map to all nodes. Publish sends it, and waits for the attempt.
 	Changed(bucket string)
 	Publish(ctx context.Context, bucket string)
-	// Gaps returns the last value that KeepGaps was given, or nil.
+	// Gaps returns the stored record of a bucket's [insync.Tracker], or nil if there is none.
+	// KeepGaps stores that record, or deletes it if the value is nil.
 	Gaps(ctx context.Context, bucket string) ([]byte, error)
 	KeepGaps(ctx context.Context, bucket string, value []byte) error
 }
 
-// Limits are the timeouts for beginning or ending an epoch, for a query, and for changing all
-// copies of a bucket.
+// Limits are a run's timeouts for one node. Prepare is for beginning or ending an epoch, Query is
+// for a query, and Apply is for changing all the node's copies of a bucket.
 type Limits struct{ Prepare, Query, Apply time.Duration }
 
 // Repairer brings the copies of buckets back in line with their maps. It may be used for several
@@ -115,24 +123,29 @@ type Limits struct{ Prepare, Query, Apply time.Duration }
 type Repairer struct {
 	Env
 	reservations
+	// promotions corrects the failover logs of the copies that this manager has promoted.
 	promotions Promotions
-	promoting  pendingPromotions
-	records    sync.Map // from a bucket's name to its *record
+	// promoting lets the failovers of different buckets wait for each other's promotions.
+	promoting pendingPromotions
+	records   sync.Map // from a bucket's name to its *record
 	// now is the clock for everything that is recorded about copies. Its times keep their monotonic
 	// reading, because the wall clock may jump.
 	now func() time.Time
 }
 
-// New returns a repairer. All fields of e must be set.
+// New returns a repairer. All fields of e must be set, except those that [Env] allows to be nil.
 func New(e Env) *Repairer {
 	return &Repairer{Env: e, now: time.Now}
 }
 
 // Result is the outcome for one bucket.
 type Result struct {
-	// Epoch is 0 if nothing had to be changed.
+	// Epoch is the epoch that the run has taken. It is 0 if the run took none, for example because
+	// [Options].OnlyIfNeeded was set and there was nothing to repair.
 	Epoch uint64
-	// Chains, States, Deletions and Streams count the changes.
+	// Chains, States, Deletions and Streams count the chains that the run has changed, the states
+	// or topologies that it has set, the copies that it has deleted, and the streams that it has
+	// opened.
 	Chains, States, Deletions, Streams int
 	// CatchingUp counts the replicas that have answered and are not in sync, although their active
 	// serves clients.
@@ -147,7 +160,7 @@ type Result struct {
 	// Demoted has, by node, the actives that have become replicas because another copy
 	// had more data.
 	Demoted map[string][]uint16
-	// DroppedReplicas means that a chain has become shorter, and still has an active.
+	// DroppedReplicas means that a chain has fewer members than before, but still has an active.
 	DroppedReplicas bool
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
@@ -156,38 +169,52 @@ type Result struct {
 	Problems []error
 }
 
-// run is the work on one bucket in one epoch.
+// run is one repair, failover or dry run of one bucket. It has at most one epoch.
 type run struct {
 	*Repairer
 	bucket string
 	result Result
 
-	doc   store.BucketDoc
+	// doc is the bucket's document. A run that has claimed the bucket applies its own changes of
+	// chains to this copy too, so the map stays current.
+	doc store.BucketDoc
+	// token has the run's epoch, and goes with every command that changes a node. It is zero until
+	// the run has claimed the bucket.
 	token workercmd.Token
-	// ready are the servers that are prepared for the epoch.
+	// ready lists the servers whose workers are prepared for the epoch, so that nothing from an
+	// earlier epoch can change their copies any more. A round only polls and changes these servers.
+	// The others count as not answering.
 	ready []string
-	// unfenced are the nodes on which an abandoned takeover may still complete, by vbucket.
+	// unfenced lists, by vbucket, the nodes that couldn't be prepared because the takeover of an
+	// interrupted move may still be running there. Those vbuckets are held.
 	unfenced map[uint16][]string
-	// rollBack is the set of streams that are allowed to roll back their consumer's copy: an
-	// earlier rollback was refused, and the copies have been compared again since.
+	// rollBack is the set of streams that may roll back their consumer's copy. A stream is added
+	// when it has been refused because it needs a rollback. It is only opened again in a later
+	// round, after the copies have been compared once more.
 	rollBack map[vbmap.Stream]bool
-	// unsaved are the nodes whose changes from before their admission couldn't be saved.
+	// unsaved lists the nodes on which this run has failed to save the diverged changes of
+	// unadmitted copies. Later rounds hold those vbuckets, instead of discarding the copies.
 	unsaved []string
-	// forecast means that nothing is recorded. A what-if check doesn't query the nodes that it
-	// would fail over, so recording its poll would mark their copies as out of sync.
+	// forecast means that the run records nothing in the tracker, because it only asks what a
+	// failover would do. It doesn't poll the nodes that it would fail over, although they keep
+	// running. So recording its poll would wrongly mark copies as out of sync.
 	forecast bool
-	// checking means that this is the check before a failover: no streams have been ended yet, so
-	// all links should work.
+	// checking means that this is a dry run. No streams have been ended yet, so a silent node that
+	// other nodes still hear from may be taking writes right now, and its replicas have to prove
+	// that they keep up with it.
 	checking bool
-	// reinstating means that the run has used its one extra round for reinstating excluded
-	// replicas. Replicas that are still excluded wait for the next run.
+	// reinstating means that the run has used up its one extra round for reinstating excluded
+	// replicas, which follows the round that opens their streams. Replicas that are still excluded
+	// after that wait for the next run.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool
 	options  Options
-	// known is a copy of the tracker, as of the last poll. Decisions are based on it.
+	// known is the run's own copy of the tracker, as of the last call of [run.update]. Decisions
+	// are based on it, so that a concurrent [Repairer.Watch] can't change the facts in the middle
+	// of a round. It is nil until it is first needed.
 	known *insync.Tracker
-	// found has the copies that differ or are unreadable.
+	// found has the bucket's findings, which say which copies differ or are unreadable.
 	found findings.Bucket
 }
 
@@ -219,7 +246,8 @@ func (r *run) note(activity string, failed engineconn.Failed) {
 	r.check(engineconn.NodesError(activity, failed))
 }
 
-// each calls f for all nodes at once, and records the failures. done is sorted.
+// each calls f for all the given nodes at once, and records the failures as a problem. The result
+// done lists the other nodes, sorted by name.
 func (r *run) each(nodes []string, activity string, f func(node string) error) (done []string, failed engineconn.Failed) {
 	succeeded, failed := engineconn.Each(nodes, func(node string) (any, error) { return nil, f(node) })
 	r.note(activity, failed)
@@ -271,8 +299,8 @@ func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 	return failed
 }
 
-// prepare prepares the workers on servers for the run's epoch. A server on which this fails is left
-// unchanged, and vbuckets that depend on it are held.
+// prepare prepares the workers on the given servers for the run's epoch. If that fails on a server,
+// the run leaves the server unchanged, and holds the vbuckets that depend on it.
 func (r *run) prepare(ctx context.Context, servers []string) {
 	ready, failed := r.sendAll(ctx, r.Limits.Prepare, servers, "preparing", workercmd.Prepare{Epoch: r.token.Epoch})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
@@ -290,8 +318,9 @@ func (r *run) release(ctx context.Context) {
 	_, _ = r.sendAll(ctx, r.Limits.Prepare, r.ready, "releasing", workercmd.Release{Token: r.token})
 }
 
-// commit records the decisions in the tracker, and then stores the changed chains. It runs before
-// any action.
+// commit stores the decisions, before any of their actions is carried out. It first stores their
+// consequences in the tracker's record, and then stores the changed chains in the map. In that
+// order, the next manager never finds a chain that the record doesn't allow for.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	now, handedOver := r.now().UTC(), r.oldCopiesOn(ctx)
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {

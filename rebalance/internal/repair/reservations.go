@@ -9,27 +9,34 @@ import (
 )
 
 // reservations keep repairs from deleting the old copies on nodes that join a bucket, so that moves
-// can resume from those copies. Reservations apply to every run, because a run may be in progress
-// when a node joins. They are not persisted: losing them only means that the copies are rebuilt
-// from scratch.
+// can resume from those copies. No chain names these copies yet, so a repair would take them for
+// leftovers.
+//
+// Reservations belong to the [Repairer], and not to one run, because a run may already be in
+// progress when a node joins. They are not stored. If they are lost, the copies merely have to be
+// rebuilt from scratch.
 type reservations struct {
 	mu       sync.Mutex
 	byBucket map[string]reservation
 }
 
+// reservation says which old copies of one bucket are reserved.
 type reservation struct {
+	// nodes are the joining nodes.
 	nodes []string
-	// target is nil until the rebalance has chosen its map.
+	// target is the map that the rebalance is going to move to. Only the copies that it names stay
+	// reserved. It is nil until the rebalance has chosen its map, and all copies on the joining
+	// nodes are reserved until then.
 	target vbmap.Map
 	// stale has the nodes whose copies the last repair has found stale, by vbucket.
 	stale map[uint16][]string
-	// marked are the nodes whose old copies are all stale.
+	// marked lists the nodes whose old copies all count as stale: see [reservations.MarkStale].
 	marked []string
 }
 
-// Reserve protects the reusable copies on the joining nodes, and on nodes that were reserved
-// earlier, until EndReservations is called. If target is not nil, only the copies that appear in
-// target are protected.
+// Reserve protects the reusable copies on the joining nodes until [reservations.EndReservations] is
+// called. Nodes that were reserved earlier stay reserved. If the argument target is not nil, only
+// the copies that this map names are protected, on any of those nodes.
 func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map) {
 	r.change(bucket, func(reserved *reservation) {
 		reserved.nodes = lists.Union(reserved.nodes, joining)
@@ -37,7 +44,8 @@ func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map
 	})
 }
 
-// MarkStale makes the old copies on joining nodes stale, whatever their seqnos are.
+// MarkStale makes all old copies on the given joining nodes count as stale, whatever their seqnos
+// are. It is for nodes that have been away since before the last raise of a maximum TTL.
 func (r *reservations) MarkStale(bucket string, joining []string) {
 	r.change(bucket, func(reserved *reservation) { reserved.marked = lists.Union(reserved.marked, joining) })
 }

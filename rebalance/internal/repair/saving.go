@@ -15,10 +15,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file finds the changes that package diverged has to save.
+// Before a diverged copy is deleted, the changes that only this copy has are saved to files. This
+// file finds the range of seqnos to save in each copy, which is called its tail. Package diverged
+// does the saving.
 
-// appendTail appends to tails the changes of c that active lacks, unless none of them were visible
-// to clients.
+// appendTail appends the tail of the copy c to a list: the range of its changes that the given
+// active lacks. It appends nothing if none of those changes was visible to clients.
 func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.Tail {
 	tail := workercmd.Tail{VB: vb, UUID: c.UUID, From: forkSeqno(active, c), To: c.HighSeqno}
 	if c.Visible > 0 {
@@ -31,8 +33,9 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded saves the diverged changes of the copies that decisions would discard. If it
-// returns true, the poll or the decisions are out of date.
+// saveDiscarded saves the diverged changes of the copies that the given decisions would discard. If
+// it returns true, the caller must poll and decide again before it changes anything. Either saving
+// has changed the states of copies, or a save has failed, and its copies must now be kept.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
@@ -48,7 +51,9 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 			p.log("janitor").Warn("diverged_changes_not_saved", "node", node, "err", err)
 		case err != nil && agreed:
 			return false, err
-		case err != nil: // the clients of the node's other vbuckets are waiting
+		case err != nil:
+			// The node's unadmitted copies can't be saved, so the next round holds their vbuckets.
+			// The run goes on, because the clients of the node's other vbuckets are waiting.
 			p.recordFailure(err)
 			p.unsaved, did = append(p.unsaved, node), true
 		}
@@ -76,12 +81,13 @@ func (p *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (s
 	return saved, nil
 }
 
-// Save saves the diverged changes of a node that is not one of a bucket's servers, and deletes
-// nothing. The node must have the bucket, without active copies. Nothing else may change the bucket
-// meanwhile.
+// Save saves the diverged changes of a node that is not one of the bucket's servers, and deletes
+// nothing. The node must have loaded the bucket, and must have no active copies. Nothing else may
+// change the bucket meanwhile.
 //
-// If whole names vbuckets, Save instead saves all of these copies, which must be outside their
-// chains. The node may then be a server.
+// If the argument whole lists vbuckets, Save only handles those, and saves the node's entire copies
+// of them, rather than just the diverged changes. The node must not be in those vbuckets' chains,
+// but it may be a server for other vbuckets.
 func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	run := r.begin(doc.Name)
 	if err := r.Maps.Check(ctx, doc, nil); err != nil {
@@ -116,7 +122,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 	var tails []workercmd.Tail
 	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
-		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) { // its copy of a lost vbucket will be used
+		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
+			// There is nothing to save. Either the active has everything, or the vbucket has no
+			// chain, and the node's copy from before its handover is going to become the active.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

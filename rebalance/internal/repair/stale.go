@@ -12,14 +12,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file gathers the evidence for decision_stale.go.
+// This file gathers the facts from which decision_stale.go decides whether an old copy is stale:
+// the purge seqnos of actives, and the maximum TTLs of old copies.
 
-// purgeTimeout is short, because polls and moves wait for the purge seqnos. If they stay unknown,
-// an old copy may be rebuilt needlessly.
+// purgeTimeout is the timeout for reading purge seqnos. It is short, because polls and moves wait
+// for the answer. If a purge seqno stays unknown, the only harm is that an old copy may be rebuilt
+// needlessly.
 const purgeTimeout = time.Second
 
-// readPurges reads the purge seqnos of the vbuckets that sources lists for each node. The results
-// are the arguments for [insync.Tracker.Purged].
+// readPurges reads purge seqnos. The argument sources lists the vbuckets to read on each node. The
+// results are the arguments for [insync.Tracker.Purged]: all those vbuckets, and the purge seqnos
+// that could be read.
 func (r *Repairer) readPurges(ctx context.Context, bucket string, sources map[string][]uint16) (vbs []uint16, seqnos map[uint16]uint64) {
 	if len(sources) == 0 {
 		return nil, nil
@@ -59,9 +62,10 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 	}
 }
 
-// readTTLs finds the old copies that have a lower maximum TTL than the bucket's manifest. It checks
-// the members of chains, the reserved copies, and those on the joining nodes. A node that can't be
-// asked counts as not having answered the poll.
+// readTTLs finds the old copies that have a lower maximum TTL than the bucket's manifest, and keeps
+// them in p.lowerTTLs. It checks the copies that would resume a stream, if they are in a chain, are
+// reserved, or are on one of the given joining nodes. A node that can't be asked counts as not
+// having answered the poll.
 func (p *poll) readTTLs(ctx context.Context, joining []string) {
 	if len(p.doc.Collections) == 0 {
 		return
@@ -89,7 +93,7 @@ func isOld(node string, chain vbmap.Chain, gaps map[string]insync.Gap) bool {
 	return behind || !chain.Contains(node)
 }
 
-// producerOf returns [Copy].Producer.
+// producerOf returns the value of [Copy].Producer for a node's copy.
 func (p *poll) producerOf(vb uint16, node string) string {
 	if answer := p.answers[node]; answer.Admits && p.doc.Map[vb].Contains(node) {
 		return answer.Wanted[vb]
@@ -103,7 +107,9 @@ func (p *poll) wouldResume(vb uint16, node string) bool {
 		isOld(node, p.doc.Map[vb], p.known.Gaps(vb, p.doc.Map[vb]))
 }
 
-// mayBeStale is for the copies of held vbuckets, which haven't been compared with their active.
+// mayBeStale reports whether a copy must not get a stream, because it may be stale. It is a simpler
+// check than [view.isStale], for held vbuckets, whose copies haven't been compared with their
+// active.
 func (p *poll) mayBeStale(vb uint16, node string) bool {
 	if !p.wouldResume(vb, node) {
 		return false
