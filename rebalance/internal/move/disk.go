@@ -10,14 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A busy engine flushes one vbucket after another, and may need seconds for a round through all of
-// them. A move that waits for such a disk waits for up to one round, but any number of moves can
-// share that round. So if a move's copies have received their data, but haven't persisted it yet,
-// the move reports [AwaitsDisk], and the [Mover] may start other moves meanwhile.
-//
-// Many of those moves can become ready at once, and their takeovers would slow each other down. So
-// each of them waits for [Machine.Proceed] before its switch. A move whose disks answer promptly
-// doesn't report AwaitsDisk, and doesn't wait for Proceed.
+// This file finds out whether a move is only waiting for disks, and decides which seqno those disks
+// have to persist. Such a move can be parked, so that other moves start meanwhile: see "Parked
+// moves" in the package documentation.
 
 // A move first checks what it is waiting for after firstDiskCheck. The interval then doubles, up to
 // lastDiskCheck.
@@ -29,10 +24,11 @@ const (
 // diskWait finds out whether a move is only waiting for disks, or whether its data is still in
 // transit. Only in the first case may other moves start, because data in transit loads the network.
 type diskWait struct {
+	// seqno is the seqno that the copies have to persist.
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
 	interval time.Duration
-	// received are the nodes that are known to have seqno.
+	// received lists the nodes that are known to have received that seqno, at least in memory.
 	received []string
 }
 
@@ -41,8 +37,8 @@ type diskWait struct {
 //
 // The swaps of a handover may wait for less. Its buckets move one after the other, but share the
 // disks. So all its swaps only wait for the writes from before the handover began, which takes one
-// round for all buckets. That is as if they had all passed their barriers at that time, and had
-// been queueing since.
+// round for all buckets. The effect is the same as if all these swaps had begun their wait at that
+// time, and had been queueing for their switch ever since.
 //
 // A swap must still wait for all writes up to now in two cases. One is that its vbucket has had a
 // durable write meanwhile, because the new chain didn't have to confirm that write. The other is
@@ -65,7 +61,8 @@ func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string
 	m.earlier, m.flushing = earlier, flushing
 }
 
-// earlierOf returns [Plan].earlier for a move that starts now.
+// earlierOf returns the value of [Plan].earlier for a move that starts now. It is zero unless all
+// the disks that the move waits for are seen to work.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	if len(exclude(p.persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]
@@ -73,8 +70,9 @@ func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	return was
 }
 
-// Flushing compares two readings of a bucket's copies. It returns the nodes that have persisted
-// something in between, and the others that had something to persist.
+// Flushing compares two readings of a bucket's copies. The result flushing lists the nodes that
+// have persisted something in between. The result stalled lists the nodes that haven't, although
+// they had something to persist.
 func Flushing(before, after map[string]workercmd.Copies) (flushing, stalled []string) {
 	for _, node := range slices.Sorted(maps.Keys(before)) {
 		hasAdvanced, wasBehind := false, false
@@ -96,7 +94,8 @@ func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
 	for _, node := range m.plan.persisting() {
 		effects = append(effects, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: seqno}))
 	}
-	if m.inSet { // its moves wait together anyway
+	if m.inSet {
+		// The moves of a set all wait together anyway, so they are never parked.
 		return effects
 	}
 	m.waits.disk = diskWait{seqno: seqno, interval: firstDiskCheck}
@@ -118,7 +117,8 @@ func (m *Machine) checkDisks() []Effect {
 	return append(effects, m.probe()...)
 }
 
-// noteReceived handles a node's answer to a probe.
+// noteReceived handles a node's answer to a probe. Once all the nodes that the step waits for have
+// received the data, it reports [AwaitsDisk].
 func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	d := &m.waits.disk
 	if d.interval == 0 || has.High < d.seqno {
@@ -137,11 +137,13 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	return []Effect{AwaitsDisk{}}
 }
 
-// leavesDisksToBarrier reports whether the step "persist" may end once the copies have received the
-// data, without waiting for their disks. That saves an urgent swap one of its two rounds. No write
-// depends on the first round, because the barrier waits for a later seqno on the same disks. The
-// first round only keeps a copy that is still persisting its backfill from delaying durable writes,
-// and such a delay costs less than a missed deadline.
+// leavesDisksToBarrier reports whether the step "persist" may end as soon as the copies have
+// received the data, without waiting for their disks. That is allowed for a swap in a handover if
+// its barrier is still to come, and saves the swap one of its two waits for the disks.
+//
+// No write depends on the first wait, because the barrier waits for a later seqno on the same
+// disks. The first wait only keeps a copy that is still persisting its backfill from delaying
+// durable writes, and such a delay costs less than a missed deadline.
 func (m *Machine) leavesDisksToBarrier() bool {
 	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }

@@ -28,16 +28,18 @@ type (
 		ID    int
 		Plans []Plan
 	}
-	// OfMove wraps an effect, other than a request, of one move in a [Set]. Each move reports its
-	// own outcome, so the set's [Finished] is empty.
+	// OfMove wraps an effect of one move in a [Set]. Requests are never wrapped, because the set
+	// combines them into its own. Each move reports its outcome in a wrapped [Finished], so the
+	// set's own Finished is empty.
 	OfMove struct {
 		VB     uint16
 		Effect Effect
 	}
 	// Downloading reports that a target of the "files" step has received more bytes.
 	Downloading struct{}
-	// Copied reports the end of the "files" step for a node: the size of the files that it has
-	// loaded, or why it will use DCP.
+	// Copied reports how the "files" step has ended for one node. Either Bytes is the size of the
+	// files that the node has loaded, or Failure says why the node will get its documents by DCP
+	// instead.
 	Copied struct {
 		Node    string
 		Bytes   uint64
@@ -110,7 +112,8 @@ const (
 	Poll
 	// Probe queries the progress of the nodes that a step is waiting for.
 	Probe
-	// DiskCheck queries whether a step only waits for disks.
+	// DiskCheck queries whether the copies have received their data, so that the step is only
+	// waiting for disks.
 	DiskCheck
 	// Repeat retries a stream request that was refused.
 	Repeat

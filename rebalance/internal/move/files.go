@@ -8,11 +8,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The "files" step copies the old active's file to the new copies:
+// The "files" step copies the old active's file to the nodes that get new copies. The old active's
+// node is called the source, and those nodes are the targets. The source offers its file as a file
+// snapshot, which takes disk space until it is released.
 //
-//  1. The source releases any old snapshot.
-//  2. Each target downloads a fresh one, loads it as a replica, and releases it.
-//  3. The source releases the snapshot when all targets are done, because they share it.
+//  1. The source releases any old snapshot of the vbucket.
+//  2. Each target downloads a fresh snapshot, loads it as a replica, and releases its download.
+//  3. The source releases the snapshot once all targets are done, because they share it.
 //
 // No error in this step fails the move. The later steps treat all copies alike: they create the
 // missing copies, and stream whatever data the copies lack. The janitor releases any leftover
@@ -24,7 +26,8 @@ const MaxFileBytes = 512 << 20
 
 // download is the progress of one target.
 type download struct {
-	// received is the node's counter from its last answer, and bytes the size of the files.
+	// received is the node's count of downloaded bytes, from its last answer. It only serves as a
+	// sign of progress. bytes is the size of the files, once they have arrived.
 	received, bytes uint64
 	// reported means that the [Copied] effect for this target has been returned.
 	reported bool
@@ -99,7 +102,8 @@ func (m *Machine) release(node string) Effect {
 	return m.ask(node, workercmd.ReleaseFiles{Token: m.token, VB: m.plan.VB})
 }
 
-// copyResult reports the outcome for a target. why is empty if it has the files.
+// copyResult reports the outcome for a target. The argument why is the reason for a failure, or
+// empty if the target has loaded the files.
 func (m *Machine) copyResult(node, why string) Effect {
 	d := m.downloads[node]
 	d.reported = true

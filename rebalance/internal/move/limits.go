@@ -9,8 +9,8 @@ import (
 // Limits are how long each step may go without progress.
 type Limits struct {
 	Backfill, Persistence, Takeover, State, Stream time.Duration
-	// Missing is how long a producer may report a stream as unknown, which is normal right after
-	// its setup.
+	// Missing is how long a producer may keep saying that it doesn't know a new stream, before the
+	// move fails. That answer is normal just after the stream has been opened.
 	Missing time.Duration
 	// CaughtUp is the number of missing documents below which a backfill counts as done.
 	CaughtUp uint64

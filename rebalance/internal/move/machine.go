@@ -1,10 +1,3 @@
-// Package move decides by which steps a vbucket moves without losing a write, and which moves run
-// together. It does no I/O: events go in, and effects come out.
-//
-// A [Machine] takes one vbucket through the steps of its move. A [Mover] decides when each of a
-// bucket's moves starts. A move first builds its new copies, while clients keep using the old
-// active. It then makes its switch, which consists of the takeover and the later steps that put the
-// new chain into use. Once its switch has begun, a move is no longer stopped or aborted.
 package move
 
 import (
@@ -20,9 +13,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// stepsOf lists the steps of a move. If the active doesn't move, its topology is set after the
-// commit. A new active's topology is set before the commit: as soon as clients find that active in
-// the map, its durable writes must wait for the right nodes.
+// stepsOf lists the steps of a move. The commit is the step that puts the new chain into the map.
+//
+// If the active stays, it gets the topology of the new chain after the commit. A new active gets
+// its topology before the commit, because clients find it as soon as it is in the map, and its
+// durable writes must then wait for the right nodes.
 func stepsOf(p Plan, v Verify) []cluster.Step {
 	if p.Creates() {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
@@ -31,8 +26,9 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	switch {
 	case p.swapsTwoCopies(): // the replica exists, but it may lag
 		steps = []cluster.Step{cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
-	// An old chain without a majority, as after a failover, acknowledges no further durable writes.
-	// So in that case the new copies have already persisted every acknowledged durable write.
+	// A move that keeps its active skips these two steps if the old chain has no majority, as after
+	// a failover. Such a chain acknowledges no further durable writes, so after the step "persist"
+	// the new copies already have every acknowledged one.
 	case p.hasOldMajority(), p.MovesActive():
 		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
@@ -113,8 +109,9 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// The token has no owner, so from now on the replication manager reopens these streams if
-		// they are lost. Streams that are already open are not affected.
+		// A stream that has an owner is only reopened by that owner. This token has none, so from
+		// now on the node's replication manager reopens these streams if they are lost. Streams
+		// that are already open stay open.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -132,8 +129,8 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 	return all
 }
 
-// ahead maps each step to the later steps that a node can begin as soon as it has done its own
-// part, without waiting for the other nodes.
+// ahead maps each step to the later steps that a node may begin as soon as it has done its own part
+// of that step, without waiting for the other nodes. This saves round trips: see [workercmd.Ahead].
 var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepReplica:  {cluster.StepStream},
 	cluster.StepBackfill: {cluster.StepPersist},
@@ -171,21 +168,23 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost records, by consumer, the streams that ended before their setup request was answered.
+	// lost has the streams that have ended while the request to open them was still unanswered,
+	// with the cause, by consumer. The move fails when the answer arrives.
 	lost map[string]error
-	// reopen is the set of consumers whose stream ended before the move reached the step that opens
-	// it: a consumer may have opened its stream early.
+	// reopen is the set of consumers whose stream has ended before the move reached the step
+	// "stream". A consumer may have opened that stream ahead of time, in which case its answer is
+	// out of date. So the move requests the stream once more.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
-	// inSet means that the move is part of a [Set]. mustQueue means that the move has
-	// reported [AwaitsDisk], so it has to wait for [Machine.Proceed] once the disks are done.
+	// inSet means that the move is part of a [Set]. mustQueue means that the move has reported
+	// [AwaitsDisk], so it has to wait for [Machine.Proceed] before its switch.
 	inSet, mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
-	// aborted means that the steps now undo the move. abortedAt is the step at which it
-	// was aborted.
+	// aborted means that the move is being aborted, so the field steps now has the steps that undo
+	// it. abortedAt is the step that the move had reached.
 	aborted   bool
 	abortedAt cluster.Step
 }
@@ -341,8 +340,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
 		if answer, understood = value.(workercmd.Persisted); understood && answer.Again {
-			// This is not progress: otherwise the step would wait forever for a copy that receives
-			// nothing. Probes show whether its disk makes progress.
+			// The engine's wait has timed out, so ask again. That doesn't count as progress, or the
+			// step would wait for ever for a copy that receives nothing. Probes show whether the
+			// copy's disk makes progress.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
 	case workercmd.ReadDigest:
@@ -357,8 +357,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	return more, progressed, failure
 }
 
-// handleDigest handles the digest of a copy. Each round begins with the active, and the
-// last answer ends it.
+// handleDigest handles the digest of a copy in the step "verify". Each round of the comparison
+// first reads the active's digest, and then those of the new copies. The last answer ends the
+// round.
 func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)
@@ -385,7 +386,7 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	switch {
 	case m.over || t.Step != m.step():
 		return nil
-	case m.waits.queued: // the moves ahead of it have their own watchdogs
+	case m.waits.queued: // the moves ahead of it in the queue have their own watchdogs
 		return nil
 	case t.Kind == Probe:
 		return append([]Effect{m.timer(Probe, "", probePause)}, m.probe()...)
@@ -475,8 +476,9 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	return m.fail(Failure{Why: StreamLost, Node: consumer, Err: cause})
 }
 
-// Stop ends the move. If its switch has begun, the move completes instead, which does not take
-// long, unless a producer refuses a stream.
+// Stop ends the move. If its switch has begun, the move completes instead, which doesn't take long.
+// The exception is a switch whose stream a producer refuses for lack of memory. That could take
+// long, so such a move ends too.
 func (m *Machine) Stop() []Effect {
 	if m.over || (m.isSwitching() && !m.waits.isPostponed()) {
 		m.stopping = true

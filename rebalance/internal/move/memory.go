@@ -13,8 +13,8 @@ import (
 // @ns_server: with "temporary failure" up to the quota, and with "no memory" above it. The shortage
 // is usually temporary, so a move retries the request until the step's watchdog fires.
 
-// refusal is a producer's last refusal of a stream. The request stays open under its ID until it is
-// repeated.
+// refusal is a producer's last refusal of a stream. The field id is the ID of the refused request,
+// which counts as unanswered until it is repeated. The field pause is the delay before that.
 type refusal struct {
 	id       int
 	producer string

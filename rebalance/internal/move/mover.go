@@ -10,17 +10,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
-// Mover decides which moves of a bucket run together. The first failure ends them all, and is
-// reported as the cause. Mover does not wait for the moves in progress to end, because the next
-// epoch waits for them.
+// Mover decides which moves of a bucket run together: see "When a move starts" in the package
+// documentation.
+//
+// The first failure ends all moves, and is reported as the cause. The mover doesn't wait until the
+// workers have finished the commands of the other moves, because the workers do that themselves
+// before they accept the next epoch.
 type Mover struct {
 	schedule *schedule.Schedule
 	limits   schedule.Limits
+	// plans has the moves that haven't ended. inFlight has those of them that have started.
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits the moves that are neither backfilling nor parked. If the
-	// store stops answering, all of them reach the point where only the new active serves the
-	// vbucket, while clients still have the old map.
+	// mostAfterBackfill limits the moves in flight that are neither backfilling nor parked. If the
+	// store stops answering, all of these moves get stuck after their takeovers. Only the new
+	// active then serves each vbucket, while clients still have the old map. The same number limits
+	// the queue of ready moves, and the size of a normal batch of swaps.
 	mostAfterBackfill int
 	parked            parking
 
@@ -34,18 +39,19 @@ type Mover struct {
 	// aborting lists, by vbucket, the callers that are waiting for a move to abort.
 	aborting map[uint16][]int
 
-	// bytes delays backfills while there is too much traffic. backfills is the set of moves with a
-	// running backfill. checking means that a [CheckLater] is pending.
+	// bytes is the throttle, which delays backfills while there is too much traffic. backfills is
+	// the set of moves with a running backfill. checking means that a [CheckLater] is pending.
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
-	// mostSmall is how many backfills may run if sizes shows that the vbuckets are nearly empty.
+	// sizes shows whether the vbuckets are nearly empty, and mostSmall is how many backfills may
+	// run if they are. mostSmall also limits how many ready moves each node may be switching.
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps means that no move creates or deletes a copy.
 	onlySwaps bool
-	// starts and switches size the batches of new and of parked swaps. They are nil without
-	// [Mover.Hurry].
+	// starts sizes the batches of new swaps, and switches the batches of swaps that are ready for
+	// their switch. Both are nil unless [Mover.Hurry] was called.
 	starts, switches *urgentBatch
 	// earlier and flushing are from [Mover.ShareWait].
 	earlier  map[string]workercmd.Copies
@@ -76,7 +82,8 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	return m
 }
 
-// withParked raises the default limit on a node's moves, which counts parked moves too.
+// withParked returns the limits for the schedule. It raises the default limit on a node's moves,
+// because the schedule counts parked moves too.
 func withParked(l schedule.Limits) schedule.Limits {
 	if l.MovesPerNode <= 0 {
 		l.MovesPerNode = mostParked
@@ -172,7 +179,8 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	return m.checkLater(effects)
 }
 
-// nextMoves gives the free places to ready moves first, and then to new ones.
+// nextMoves first lets ready moves continue, and then starts new ones, as far as there is room for
+// moves that are past their backfill.
 func (m *Mover) nextMoves() []MoverEffect {
 	room := func() int { return m.mostAfterBackfill - (m.running() - len(m.backfills)) }
 	effects := m.proceed(m.mostSmall, room())
@@ -258,7 +266,8 @@ func (m *Mover) chooseSmall() []schedule.Move {
 	return m.chooseWider(m.mostSmall, room)
 }
 
-// chooseWider returns at most count moves, under another limit on the backfills of a node.
+// chooseWider returns at most count moves to start. It chooses them as if the limit on each node's
+// backfills were the argument backfillsPerNode.
 func (m *Mover) chooseWider(backfillsPerNode, count int) []schedule.Move {
 	wider := withParked(m.limits)
 	wider.BackfillsPerNode = backfillsPerNode
@@ -292,7 +301,7 @@ func (m *Mover) checkLater(effects []MoverEffect) []MoverEffect {
 		return effects
 	}
 	if _, known := m.bytes.size(); !known && m.bytes.running > 0 {
-		return effects // the next check is at the end of the first backfill
+		return effects // the end of the first backfill triggers the next check
 	}
 	m.checking = true
 	return append(effects, CheckLater{m.bytes.pause()})
@@ -432,8 +441,9 @@ func (m *Mover) InFlight(vb uint16) (p Plan, ok bool) {
 func (m *Mover) AbortedMoves() []uint16 { return slices.Clone(m.aborted) }
 
 // Blame returns the move to which a replication's crash is attributed: a move in flight that
-// depends on the replication. If named is not empty, only those vbuckets are considered. The crash
-// ends all moves even if there is no such move.
+// depends on that replication. If the argument named lists vbuckets, only their moves are
+// considered. The result only serves to describe the failure, because the crash ends all moves even
+// if there is no such move.
 func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok bool) {
 	if len(named) == 0 {
 		named = slices.Sorted(maps.Keys(m.inFlight))
@@ -446,23 +456,26 @@ func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok boo
 	return Plan{}, false
 }
 
-// Throttle replaces the limits for moves that have not started; [Mover.Next] applies them. 0 bytes
-// per second means no limit.
+// Throttle replaces the limits for the moves that have not started yet. Call [Mover.Next]
+// afterwards, to start any moves that the new limits allow. If bytesPerSecond is 0, the traffic is
+// not limited.
 func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.Time) {
 	m.limits = limits
 	m.schedule.SetLimits(withParked(limits))
 	m.bytes.set(bytesPerSecond, now)
 }
 
-// Carried records the replication traffic of the moves so far, in bytes. Call it before
-// any other method.
+// Carried tells the mover the current time, and the traffic of its moves so far, in bytes. Call it
+// before each call of another method, because the mover has no clock of its own.
 func (m *Mover) Carried(bytes uint64, now time.Time) {
 	m.now = now
 	if m.began.IsZero() {
 		m.began = now
 	}
 	m.bytes.recordTraffic(bytes, now)
-	if m.inSet { // its traffic says nothing about the size of the vbuckets that are left
+	if m.inSet {
+		// A set only has small vbuckets, so its traffic says nothing about the size of the vbuckets
+		// that are left.
 		m.bytes.afterSet = m.bytes.carried
 		m.bytes.done = 0
 		m.sizes = sizeSample{carried: m.bytes.carried}

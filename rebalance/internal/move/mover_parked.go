@@ -2,10 +2,8 @@ package move
 
 import "slices"
 
-// A move that only waits for disks is parked: it stays in flight, but no longer counts against the
-// default limits on backfills and switches, so that other moves can start. Once the disks are done,
-// the move is ready, and joins a queue for its switch. No new move starts while that queue is full.
-// So the mover only has as many moves in flight as it needs to keep the switches going.
+// This file parks the moves that only wait for disks, and lets them continue when they are ready:
+// see "Parked moves" in the package documentation.
 
 const (
 	// mostParked is how many moves may be parked. It bounds the work that has to finish before a
@@ -15,8 +13,9 @@ const (
 	// mostUnpersistedBytes bounds the data of parked moves that is only in memory, because clients'
 	// writes queue behind it for the disk.
 	mostUnpersistedBytes = 16 << 20
-	// That data may also take at most 1/quotaShare of the bucket's quota. It can't be
-	// evicted, and a node that is full refuses writes.
+	// quotaShare is a second bound on the data that is only in memory: it may take at most
+	// 1/quotaShare of the bucket's quota. Such data can't be evicted, and a node that is full
+	// refuses writes.
 	quotaShare = 16
 	// mostParkedBytes bounds all the data in the new copies of parked moves. That data takes space
 	// twice until the old copies are deleted.
@@ -25,8 +24,8 @@ const (
 
 // parking is the state of the parked moves.
 type parking struct {
-	// all has every parked move. building has the parked moves that build new copies. unpersisted
-	// has the moves in building whose backfill isn't on disk yet.
+	// The field all has every parked move. The field building has those of them that build new
+	// copies, and the field unpersisted has those in building whose backfill isn't on disk yet.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue for the switch.
 	ready []uint16
@@ -47,7 +46,8 @@ func (p *parking) remove(vb uint16) {
 	p.ready = slices.DeleteFunc(p.ready, func(other uint16) bool { return other == vb })
 }
 
-// FitQuota adapts the limits to the bucket's memory quota on a node. 0 means that it is unknown.
+// FitQuota lowers the limit on the unpersisted data of parked moves, so that it fits the bucket's
+// memory quota on a node. The argument is that quota in bytes, or 0 if it is unknown.
 func (m *Mover) FitQuota(bytes uint64) {
 	if bytes > 0 {
 		m.parked.unpersistedLimit = min(m.parked.unpersistedLimit, bytes/quotaShare)
@@ -79,8 +79,10 @@ func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 	return m.next()
 }
 
-// hasRoomToPark reports whether one more move with new copies may be parked. Keys are hashed, so
-// the mean traffic of a move is a good estimate of its size.
+// hasRoomToPark reports whether one more move with new copies may be parked. The argument
+// isUnpersisted says whether that move's backfill is still only in memory. Keys are hashed, so all
+// vbuckets have about the same size, and the mean traffic of the moves so far is a good estimate of
+// it.
 func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
 	size := (m.bytes.carried - m.bytes.afterSet) / uint64(max(m.bytes.done, 1))
 	fits := func(moves map[uint16]bool, most uint64) bool { return uint64(len(moves)+1)*size <= most }
@@ -98,20 +100,23 @@ func (m *Mover) Ready(vb uint16) []MoverEffect {
 	if _, ok := m.inFlight[vb]; !ok || m.over || m.stopping != nil {
 		return nil
 	}
-	if !m.parked.all[vb] { // it has kept its place
+	if !m.parked.all[vb] {
+		// The move wasn't parked, so it has counted against the limits all along, and needn't
+		// queue.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)
 	return m.next()
 }
 
-// proceed lets at most count ready moves continue, oldest first. It skips a move if its old or new
-// active already has perNode running moves that are past their backfill.
+// proceed lets at most count ready moves continue, oldest first. It skips a move if the node of its
+// old or its new active is too busy. The argument perNode is how many moves a node may have that
+// are past their backfill, and not parked.
 func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 || count <= 0 {
 		return nil
 	}
-	perNode = min(perNode, withParked(m.limits).MovesPerNode) // a throttle may be newer than the moves
+	perNode = min(perNode, withParked(m.limits).MovesPerNode) // the user may have lowered the limit since these moves started
 	load := map[string]int{}
 	add := func(p Plan) {
 		load[p.From]++

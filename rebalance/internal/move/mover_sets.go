@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// This file decides which moves run together as a [Set]. A [Mover] runs its sets first, one at a
-// time, and then the single moves. The schedule knows nothing of sets. It keeps listing the moves
-// of a running set as waiting, and the mover cancels them in the schedule when they end.
+// This file decides which moves run together as a [Set]: see "Sets" in the package documentation.
+// The schedule knows nothing of sets. It keeps listing the moves of a running set as waiting, and
+// the mover cancels them in the schedule when they end.
 
 const (
 	// setMovesPerNode and setBytesPerNode limit each node's share of a set, and setMoves limits the
@@ -35,7 +35,8 @@ func (p *Plan) SetSize(items, bytes uint64, l Limits) {
 	p.small = items < l.CaughtUp && bytes < smallVBucket
 }
 
-// Items returns the count from [Plan.SetSize], if the vbucket is small.
+// Items returns the number of documents that was passed to [Plan.SetSize], and whether the vbucket
+// is small.
 func (p Plan) Items() (count uint64, small bool) { return p.items, p.small }
 
 // mayStartSet reports whether the next moves may run as a set. They may not if an operator has

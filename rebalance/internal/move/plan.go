@@ -13,12 +13,13 @@ type Plan struct {
 	Old, New vbmap.Chain
 	// From is the old active, empty if no node has a copy; To is the new active.
 	From, To string
-	// Build are the nodes that need all data before the switch: the new chain without
-	// the old active.
+	// Build lists the nodes that need all the data before the switch. These are the members of the
+	// new chain, except the old active. They include replicas that already have a copy.
 	Build vbmap.Chain
 	// Fed are the nodes whose stream from the old active ends with the switch.
 	Fed vbmap.Chain
-	// Follow are the replicas of the new active.
+	// Follow lists the replicas of the new chain, which replicate from the new active after the
+	// switch.
 	Follow vbmap.Chain
 	// Drop are the nodes that lose their copy.
 	Drop vbmap.Chain
@@ -35,8 +36,9 @@ type Plan struct {
 	// items, bytes and small are from [Plan.SetSize].
 	items, bytes uint64
 	small        bool
-	// urgent is set after [Mover.Hurry]. earlier is the old active when the handover began, or zero
-	// if the move doesn't share its wait.
+	// urgent means that the move started after [Mover.Hurry] was called. earlier is the state of
+	// the old active when the handover began. It is zero if the move doesn't share the handover's
+	// wait for the disks: see [Mover.ShareWait].
 	urgent  bool
 	earlier workercmd.Copy
 }
@@ -81,8 +83,8 @@ func (p Plan) persisting() vbmap.Chain {
 // NewCopies are the nodes that have no copy yet.
 func (p Plan) NewCopies() []string { return exclude(p.Build, p.Old...) }
 
-// Destination is the node that the move is named after: the new active, or else the
-// first new replica.
+// Destination returns the node that reports and errors name as the move's destination. That is the
+// new active if the active moves, and otherwise preferably the first new replica.
 func (p Plan) Destination() string {
 	if p.MovesActive() {
 		return p.To

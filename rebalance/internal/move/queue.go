@@ -15,9 +15,10 @@ import (
 // as progress of the move, but only up to the seqnos that the producer had when the move began to
 // wait: otherwise client writes would hide a hang forever.
 
-// queue is the data from the move's producer that one consumer had yet to persist.
+// queue is the data that one consumer had yet to persist from the move's producer, in all vbuckets,
+// when the move began to wait.
 type queue struct {
-	// ends has the producer's seqnos, by vbucket.
+	// ends has the seqno that the producer had at that time, by vbucket.
 	ends  map[uint16]uint64
 	watch stall.Watch[uint64]
 }

@@ -25,12 +25,13 @@ import (
 //	ReadSeqno, AwaitPersisted    one Query for each node, until all are answered
 //	Commit                       one Commit for all that are ready
 //
-// So a set is as safe as a single move, given two rules. A move's read is only answered from a
-// Query that was sent after that read. And all readings and states of a node refer to the same
-// incarnation of it, which admits clients.
+// So a set is as safe as a single move, provided that it keeps two rules. First, a move's read is
+// only answered from a Query that was sent after the move had asked. Second, all queries and
+// changes of state on a node must reach the same incarnation of the bucket, and that incarnation
+// must admit clients.
 //
-// ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket
-// while a set runs.
+// ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket while
+// a set runs.
 type Set struct {
 	moves map[uint16]*Machine
 	nodes map[string]*setNode
@@ -43,8 +44,8 @@ type Set struct {
 	limits Limits
 	lastID int
 	sent   map[int]batch
-	// commits are the commits that haven't been sent yet. commitDue means that they no longer wait
-	// for other moves.
+	// commits has the moves' commits that haven't been sent yet, because they wait for the other
+	// moves. commitDue means that they have waited for [commitDelay], and are now sent in any case.
 	commits   []call
 	commitDue bool
 	// effects collects the effects of the event that is being handled.
@@ -73,11 +74,14 @@ type batch struct {
 
 // setNode is the state of a node that takes part in a set.
 type setNode struct {
-	// changes and reads are the calls that haven't been sent yet. Changes wait until the node's
-	// copies have been read once.
+	// changes and reads are the moves' calls to this node that haven't been sent yet. Changes wait
+	// until the node's copies have been read once, because that reading shows the node's
+	// incarnation and its streams.
 	changes, reads []call
-	hasReading     bool
-	load           string
+	// hasReading means that the node has answered a Query. load is the ID of the incarnation that
+	// has answered.
+	hasReading bool
+	load       string
 	// retain lists the streams into the node, including those that the set will open.
 	retain map[uint16]string
 	// restoring means that the node may be reopening a lost stream. ApplyStates would cancel that.
@@ -244,8 +248,8 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 // sendChanges sends a node's queued changes. It may reorder them, because a move has only one
 // change at a time for each node.
 func (s *Set) sendChanges(name string, n *setNode) {
-	// The token has no owner, because an owner would take over all retained streams, and the node
-	// would then no longer restore them.
+	// The token has no owner. An owner would take control of all the streams that the command
+	// retains, and the node's replication manager would then no longer restore them.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -253,7 +257,9 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		state, isState := c.command.(workercmd.SetState)
 		stream, _ := c.command.(workercmd.SetStream)
 		switch {
-		case isState && n.load != "" && !n.restoring: // without an ID, only SetState notices a restart
+		case isState && n.load != "" && !n.restoring:
+			// States are only combined if the incarnation has an ID. Without one, ApplyStates
+			// wouldn't notice a restart, whereas SetState does.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -305,8 +311,9 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 			}
 		}
 		b.calls = slices.DeleteFunc(b.calls, func(c call) bool { return partial.ByVB[c.move.plan.VB] != nil })
-		// The other streams are open. ApplyStates, however, may have failed before it
-		// set any state.
+		// If OpenStreams has failed for some vbuckets, the streams of the others are open. But
+		// ApplyStates may have failed before it set any state, so its error applies to all
+		// vbuckets.
 		if _, isOpen := b.command.(workercmd.OpenStreams); isOpen {
 			err = nil
 		}
@@ -317,8 +324,8 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 	return s.flush()
 }
 
-// handleReading answers the calls that the result of a Query settles, and schedules another Query
-// for the rest.
+// handleReading handles the result of a Query. It answers the moves' reads as far as that result
+// allows, and schedules another Query for the remaining reads.
 func (s *Set) handleReading(b batch, value any, err error) {
 	n := s.nodes[b.node]
 	reading, ok := value.(workercmd.Copies)
@@ -354,8 +361,8 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	}
 }
 
-// settle answers the read call c from the state of a node's copies. It returns false if the move
-// has to keep waiting.
+// settle tries to answer a move's read from the result of a Query on the named node. It returns
+// false if the move has to keep waiting.
 func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	n, plan := s.nodes[name], c.move.plan
 	found, exists := reading.Copies[plan.VB]

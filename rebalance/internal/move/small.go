@@ -1,8 +1,9 @@
 package move
 
-// The limit on backfills protects disks and networks from large vbuckets. A nearly empty vbucket
-// costs them nothing: its move consists of round trips, a commit and a published map, and
-// concurrent moves share all of these.
+// These constants let more backfills run if the vbuckets are nearly empty: see rule 7 in the
+// package documentation. The limit on backfills protects disks and networks from large vbuckets,
+// and a nearly empty vbucket costs them nothing. Its move consists of round trips, a commit and a
+// published map, and concurrent moves share all of these.
 const (
 	// smallVBucket is the mean traffic per backfill, in bytes, below which vbuckets
 	// count as nearly empty.
@@ -20,7 +21,8 @@ const (
 // are hashed, so all vbuckets have about the same size, but they may grow during a rebalance.
 type sizeSample struct {
 	small bool
-	// backfills counts the backfills that have ended since the traffic counter was at carried.
+	// backfills counts the backfills that have ended since the current sample began. carried is the
+	// total traffic of the moves at that time.
 	backfills int
 	carried   uint64
 }

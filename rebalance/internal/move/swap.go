@@ -5,27 +5,26 @@ import (
 	"time"
 )
 
-// A swap is a move that only reorders a chain, as in a graceful failover. It copies no data, so
-// there is no point in applying the limit on backfills to it. What a swap costs is waking
-// processes, storing the map and publishing the map. Swaps that start together stay in step, and
-// share all of these costs, so a [Mover] starts them in batches.
+// This file starts swaps in batches. A swap is a move that only reorders a chain: see "Swaps" in
+// the package documentation.
 
 const (
 	// swapBatch is how many swaps of a batch one node may take part in. A node's takeovers slow
-	// each other down. With 6, clients wait no longer than for moves that start one by one, and
-	// with 12 they wait a third longer.
+	// each other down. With 6 swaps, clients wait no longer than for moves that start one by one.
+	// With 12, they wait a third longer.
 	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
 	// An urgent batch, as in a handover, is sized to take urgentBatchTime. The clients of its
 	// vbuckets wait for about half of that time, and an interruption has to wait for the end of the
-	// batch. Batches above mostUrgentBatch save little, and put more takeovers at risk.
+	// batch. The first batch has firstUrgentBatch swaps. No batch has more than mostUrgentBatch,
+	// because larger ones save little time, and put more takeovers at risk.
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
-	// urgentSwitchTime replaces urgentBatchTime for parked swaps, which only have their switch
-	// left. On overloaded nodes, the round trips alone take that long, and a smaller batch would be
-	// no faster. So these batches never shrink below firstUrgentBatch.
+	// urgentSwitchTime replaces urgentBatchTime for batches of parked swaps, which only have their
+	// switch left. On overloaded nodes, the round trips alone take that long, so a smaller batch
+	// would be no faster. That is why these batches never shrink below firstUrgentBatch.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 
@@ -42,9 +41,9 @@ func onlySwaps(plans []Plan) bool {
 	return !slices.ContainsFunc(plans, func(p Plan) bool { return !p.isSwap() })
 }
 
-// nextSwaps begins the next batch, once the last one is nearly done or parked. A batch consists
-// either of new swaps or of ready ones. It grows with a large cluster, but no node's share of it
-// does.
+// nextSwaps begins the next batch, once nearly all swaps of the last batch have ended or are
+// parked. A batch consists either of new swaps, or of swaps that are ready for their switch. A
+// larger cluster has larger batches, but each node's share of a batch stays the same.
 func (m *Mover) nextSwaps() []MoverEffect {
 	if m.running() > swapStragglers {
 		return nil
@@ -71,15 +70,17 @@ func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 	return urgent.limit, min(urgent.limit, mostUrgentBatch-m.running())
 }
 
-// Hurry lets the batches of swaps grow, for a node that is about to stop: against an outage, longer
-// pauses are cheap. Each swap also waits for a busy disk only once. Call it before [Mover.Begin].
+// Hurry lets the batches of swaps grow. It is for a node that is about to stop: larger batches make
+// clients wait longer, but that is better than the outage that follows if the node stops first.
+// Each swap then also waits for a busy disk only once, instead of twice. Call Hurry before
+// [Mover.Begin].
 func (m *Mover) Hurry() {
 	m.starts = &urgentBatch{target: urgentBatchTime, least: swapBatch, limit: firstUrgentBatch}
 	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
 }
 
-// urgentBatch sizes each batch to take the target time, at the pace of the last one. The methods of
-// a nil urgentBatch do nothing.
+// urgentBatch chooses the size of each batch so that the batch takes the target time, if its swaps
+// are as fast as those of the previous batch. The methods of a nil urgentBatch do nothing.
 type urgentBatch struct {
 	target time.Duration
 	least  int
@@ -89,7 +90,9 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	if b != nil && size >= swapBatch { // a smaller one is nearly done from the start
+	if b != nil && size >= swapBatch {
+		// Smaller batches aren't timed. They count as nearly done from the start, so their time
+		// would say nothing.
 		b.size, b.began = size, now
 	}
 }

@@ -4,8 +4,11 @@ import (
 	"time"
 )
 
-// byteLimit is a token bucket that may go into debt, because the size of a vbucket is not known
-// beforehand and a move in progress is not slowed down. It reserves the bytes that the running
+// byteLimit throttles the traffic of moves, by delaying the start of backfills: see rule 7 in the
+// package documentation.
+//
+// It is a token bucket that may go into debt, because the size of a vbucket is not known
+// beforehand, and a move in progress is not slowed down. It reserves the bytes that the running
 // backfills are still expected to transfer. Backfills run one at a time until the first has ended,
 // because only then is there an estimate.
 type byteLimit struct {

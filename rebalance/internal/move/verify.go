@@ -18,8 +18,10 @@ const (
 	VerifyData
 )
 
-// comparison compares the new copies with the active. Writes continue meanwhile, so digests only
-// count if both were taken at the same seqno. If that never happens, it compares seqnos.
+// comparison compares the new copies with the active. Writes continue meanwhile, so two digests
+// only count if both were taken at the same seqno. If that doesn't happen within [verifyRounds]
+// rounds, it is enough that a copy has the active's branch, and has reached the seqno that the
+// active had in the first round.
 type comparison struct {
 	// data means that digests are wanted.
 	data   bool

@@ -21,8 +21,9 @@ type waits struct {
 	// probes maps the ID of each progress query to its node. seqnos holds each node's last answer.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
-	// produced is the state of the producer's copies when the step stopped making progress. queues
-	// is keyed by consumer.
+	// produced is the state of all copies on the old active's node, as it was when the step first
+	// stopped making progress. It is nil until then. queues has, by consumer, the data that was
+	// waiting at that time: see queue.go.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
@@ -115,12 +116,12 @@ func (w *waits) usesProbes() bool {
 
 // hasAdvanced records the answer to a probe, and reports whether the node has made progress.
 func (w *waits) hasAdvanced(node string, now workercmd.Seqnos) bool {
-	now.Durable = workercmd.DurablePosition{} // it moves with clients' writes
+	now.Durable = workercmd.DurablePosition{} // clients' writes change it, which is no progress of the move
 	switch w.step {
 	case cluster.StepPersist, cluster.StepBarrier:
 		now.High = 0 // a disk that persists nothing makes no progress, however much is written
 	case cluster.StepBackfill:
-		now.Persisted = 0 // may be far behind the received seqno
+		now.Persisted = 0 // this step only waits for data to be received
 	}
 	watch := w.seqnos[node]
 	advanced := watch.Advanced(now)
@@ -172,8 +173,9 @@ func (b *backfill) hasCount() bool {
 	return b.last.Status == "backfilling" || b.last.Status == "in-memory"
 }
 
-// observe handles an answer, and reports whether it differs from the previous one. Items is also 0
-// until the producer has counted the items, which must not be mistaken for the end of the backfill.
+// observe handles an answer of the producer, and reports whether it differs from the previous one.
+// The number of items left only counts together with a suitable status. It is also 0 while the
+// producer is still counting them, which must not be mistaken for the end of the backfill.
 func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool, failure *Failure) {
 	progressed = !b.asked || answer != b.last
 	b.asked, b.last = true, answer
