@@ -38,7 +38,8 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading substitutes for the incarnation ID if the manager or the engine has none. It
+// firstReading detects a restart of the engine if a command names no incarnation, because the
+// manager or the engine has no ID for it. A restart breaks the connection. So firstReading
 // remembers the connection on which the copies were first read in this epoch, by storing the
 // channel that is closed when that connection breaks. It is safe for concurrent use.
 type firstReading struct {

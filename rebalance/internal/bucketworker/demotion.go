@@ -37,8 +37,9 @@ const (
 
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the
 // bucket's tree and all streams into the node's engine, because a takeover still in progress could
-// make a copy active again. If the node does not answer within wait, Demote keeps trying in the
-// background until it is called again, the tree is started, or the manager is gone.
+// make a copy active again. If the node does not answer within the time in the argument wait,
+// Demote returns, but keeps trying in the background until it is called again, the tree is started,
+// or the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := p.endDemotion(ctx, bucket, node)
 	_, err := p.Stop(ctx, bucket, node)
@@ -135,10 +136,10 @@ func (d *demotion) HandleInfo(c *actors.Context, msg any) error {
 			return demoted{active, err}
 		})
 	case demoted:
-		d.active = append(d.active, m.active...) // later attempts only see the copies still active
+		d.active = append(d.active, m.active...) // a later attempt only reports the copies that are still active
 		slices.Sort(d.active)
 		d.active = slices.Compact(d.active)
-		if m.err == nil || engineconn.WithoutBucket(m.err) { // without the bucket it serves no clients
+		if m.err == nil || engineconn.WithoutBucket(m.err) { // a node without the bucket serves no clients
 			d.err = m.err
 			return actors.Normal
 		}

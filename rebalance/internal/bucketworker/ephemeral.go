@@ -24,8 +24,9 @@ type bucketKind struct {
 // ephemeralCopies corrects the readings of an ephemeral bucket. It is safe for concurrent use.
 type ephemeralCopies struct{ known atomic.Pointer[bucketKind] }
 
-// correct changes a reading in place if the bucket is ephemeral. client is the reading's
-// connection, and may be nil.
+// correct raises the persisted seqnos in a reading of the copies to their high seqnos, if the
+// bucket is ephemeral. The argument client is the connection that the reading came from. If it is
+// nil, nothing is corrected.
 func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies map[uint16]kv.VBucketInfo) error {
 	if client == nil || !nothingPersisted(copies) {
 		return nil
@@ -55,9 +56,10 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 	return kind.ephemeral, nil
 }
 
-// noteBuilt records a reading of an ephemeral copy that a move has just built up to the seqno
-// reached. The copy may enter the map and lose its active before the next poll, and the tracker in
-// snapshots.go then needs an earlier reading to prove how complete the copy is.
+// noteBuilt records a reading of an ephemeral copy that a move has just built. The argument reached
+// is the seqno that the move has waited for. The copy may enter the map, and lose its active,
+// before the next poll. The tracker in snapshots.go then needs an earlier reading to prove how
+// complete the copy is.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
@@ -71,8 +73,8 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// Use reached as the complete seqno. info.High proves nothing, because the next snapshot
-		// may begin while the engine answers.
+		// The copy is only known to be complete up to the seqno that the move has waited for.
+		// info.High proves nothing, because the next snapshot may begin while the engine answers.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err

@@ -27,11 +27,13 @@ type downloads struct {
 	// starting is a lock that is held from counting the running downloads until one
 	// more has been started.
 	starting chan struct{}
-	// ended wakes the holder of the starting lock.
+	// ended is signalled when a download ends, and wakes the command that is waiting to start the
+	// next one.
 	ended chan struct{}
 
 	mu sync.Mutex
-	// stall is reset when a download starts.
+	// stall measures for how long the running downloads have received nothing. It is reset when a
+	// download starts.
 	stall stall.Watch[uint64]
 }
 
@@ -65,8 +67,9 @@ const (
 // longPoll is how long a command waits for a download before it answers anyway.
 func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
-// withClient calls f with the client of conn, whichever incarnation of the bucket the engine has.
-// It doesn't call f if fence has ended by the time conn is connected.
+// withClient calls f with the client of the given connection, whichever incarnation of the bucket
+// the engine has. It doesn't call f if the context fence has ended by the time the connection is
+// up.
 func (w *worker) withClient(
 	ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error,
 ) error {

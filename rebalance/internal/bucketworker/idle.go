@@ -45,11 +45,13 @@ const (
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// commands counts the worker's commands up to the moment when the engine was asked.
+	// commands counts the worker's commands that had begun, and that had ended, when the engine was
+	// asked.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
-	// seqnos is the engine's list of seqnos, which only changes if these copies do.
+	// seqnos is what the engine's cheap list of seqnos must look like while these copies are
+	// unchanged. It is only set once a reading has repeated the previous one.
 	seqnos seqnos
 }
 
@@ -116,8 +118,8 @@ func (d *idleDetector) noteCommand() (ended func()) {
 	}
 }
 
-// begin starts a reading. If the bucket has been idle, it also returns the last one, which may be
-// repeated once the engine has confirmed it.
+// begin starts a reading. If the bucket has been idle, it also returns the last reading. The caller
+// may reuse that one, if the engine's list of seqnos still matches it.
 func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, idle *reading) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -20,12 +20,13 @@ import (
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// lagOffset is the time from a manager's poll to the worker's poll of its producers. If a producer
-// doesn't answer, the lag then exceeds [minLag] by the manager's next poll.
+// lagOffset is how long after each of the manager's polls the worker polls its producers. Both poll
+// at fixed ticks of the clock. With this offset, if a producer doesn't answer, the lag exceeds
+// [minLag] by the time of the manager's next poll.
 const lagOffset = 750 * time.Millisecond
 
-// minLag is the smallest lag that is reported, so that answers stay the same while
-// replicas keep up.
+// minLag is the smallest lag that is reported. Any smaller lag is rounded up to it, so that the
+// worker's answers stay the same while replicas keep up.
 const minLag = lagInterval + time.Second
 
 // position records that an active had no changes beyond seqno at a given time.
@@ -50,8 +51,9 @@ func (p *positions) add(vb uint16, newest position) {
 	p.of[vb] = [2]position{newest, p.of[vb][0]}
 }
 
-// lag returns [workercmd.Copy].Lag for the replica of vb. complete is the seqno up to which the
-// replica is complete.
+// lag returns the value of [workercmd.Copy].Lag for the replica of vb: the age of the newest
+// position of its active that the replica has reached, or 0 if it has reached neither. The argument
+// complete is the seqno up to which the replica is complete.
 func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -98,8 +100,8 @@ func (w *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	})
 }
 
-// connectProducers updates producers so that it contains exactly the nodes named in streams, at
-// their current addresses.
+// connectProducers opens and closes connections, so that the map producers has one for each node
+// that the given streams come from, at that node's current address, and no others.
 func (w *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
 	wanted := map[string]string{} // addresses
 	for _, node := range streams {

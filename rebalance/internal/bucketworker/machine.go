@@ -13,11 +13,12 @@ type machine struct {
 	prepared uint64
 	// preparing is the next epoch, which waits for older work to end; 0 if there is none.
 	preparing uint64
-	// settled means that the replications have accepted that epoch.
+	// settled means that the replications have accepted the epoch that is being prepared.
 	settled bool
 	waiting []int // callers waiting for the epoch that is being prepared
-	// suspended means that the manager that prepared the epoch is gone. Another one
-	// must prepare it again.
+	// suspended means that the manager that prepared the epoch is gone, so its commands are
+	// refused. That lasts until the same manager is back, or until a manager prepares an epoch
+	// again.
 	suspended bool
 	// replaced means that the manager that prepared the epoch will not come back.
 	replaced bool
@@ -43,7 +44,8 @@ type (
 	// settleReplications makes the replications accept an epoch and no lower one. The result is
 	// reported to machine.handleReplicationsSettled.
 	settleReplications struct{ Epoch uint64 }
-	// armGrace calls machine.graceOver for this epoch after [workercmd.Limits.Grace].
+	// armGrace starts a timer for [workercmd.Limits.Grace]. When it fires, the process calls
+	// machine.graceOver with this epoch.
 	armGrace struct{ Epoch uint64 }
 	// resetNode closes and reopens the connections to the node, which ends every command on them.
 	resetNode struct{}
@@ -153,7 +155,8 @@ func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 	return m.answerWaiting(err)
 }
 
-// graceOver stops waiting for commands of lower epochs.
+// graceOver ends the wait for the commands of lower epochs. If any are still running, it has the
+// connections to the node reset, which makes them fail.
 func (m *machine) graceOver(epoch uint64) []effect {
 	if epoch != m.preparing || m.queue.Running() == 0 {
 		return nil

@@ -24,7 +24,7 @@ type Options struct {
 	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose
 	// workers outlive a manager.
 	PollsProducers bool
-	// Settings are the defaults for trees that are started without their own.
+	// Settings apply to the supervision trees that are started without settings of their own.
 	Settings
 	Log              *slog.Logger
 	SupervisorEvents *actors.Bus[supervisor.Event]

@@ -1,5 +1,9 @@
-// Package bucketworker changes KV nodes: in one epoch at a time, and in order on each vbucket. To
-// change something, send the worker a command of package workercmd.
+// Package bucketworker has the workers that change the copies and streams on KV nodes. There is one
+// worker for each bucket on each node. To change something, send that worker a command of package
+// workercmd.
+//
+// A worker only accepts the changes of one epoch at a time, so an earlier repair or rebalance can't
+// disturb a later one. It carries out the changes to each vbucket in the order of their arrival.
 package bucketworker
 
 import (
@@ -122,8 +126,8 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 	}
 }
 
-// tree describes the tree of a bucket on a node. New replications have no prepared epoch, so the
-// worker restarts with them.
+// tree describes the supervision tree of a bucket on a node. If the replications restart, they no
+// longer have a prepared epoch, so the worker restarts with them, and has to be prepared again.
 func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, error) {
 	child, handle, err := p.Replicate(bucket, node, s)
 	if err != nil {
@@ -148,10 +152,12 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 // connections.
 const stopTimeout = 10 * time.Second
 
-// Stop ends a tree if it exists, and returns the seqnos that the node has confirmed. It closes the
-// connections without sending the node anything. If ctx ends first, Stop fails and the tree is
-// stopped in the background, because a tree that is sealed but keeps running could never replicate
-// again.
+// Stop ends a tree if it exists. It returns, by vbucket, the seqno up to which the node may have
+// confirmed durable writes. It closes the connections without sending the node anything.
+//
+// If ctx ends first, Stop fails, but the tree is still stopped in the background. Stopping seals
+// the replications, so that they confirm nothing more, and a tree that kept running after that
+// could never replicate again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error
@@ -284,9 +290,9 @@ func (p *Pool) Returned(node string) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Returned(node) })
 }
 
-// Expect sets which replications a bucket should have, for the metrics. A replication that was
-// never requested, because its node has been away since the manager started, then counts as down.
-// Without chains none are expected.
+// Expect tells the metrics which replications a bucket should have according to the given chains. A
+// replication then counts as down even if it was never requested, because its node has been away
+// since the manager started. If chains is nil, no replications are expected.
 func (p *Pool) Expect(bucket string, chains vbmap.Map) {
 	producers := Producers(chains)
 	p.each(func(at bucketOnNode, r Replications) {

@@ -67,7 +67,7 @@ func (p *process) Init(c *actors.Context) error {
 			return err
 		}
 		connections[i] = connection
-		engineconn.CloseWith(c, connection) // not before the worker's end
+		engineconn.CloseWith(c, connection) // closes it when the worker ends
 	}
 	p.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
 	p.fence, p.endFence = context.WithCancelCause(c.Ctx())
@@ -108,7 +108,9 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	switch m := msg.(type) {
 	case idleSince:
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
-	case workercmd.Ahead: // starting the next command early saves nothing in the same process
+	case workercmd.Ahead:
+		// A worker ignores the second command. Starting it early only saves a round trip to a
+		// remote agent, and this worker is in the caller's process.
 		return p.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:
 		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))

@@ -12,27 +12,34 @@ import (
 
 // A replica is only complete at the end of a snapshot, and its engine doesn't report where the last
 // complete snapshot in memory ended. So for a replica in the middle of a snapshot, a single reading
-// only proves what is on its disk, which may be many seconds behind. The previous reading proves
-// more, provided that it was taken on the same connection (and so from the same incarnation), and
-// that no command since may have deleted the copy or rolled it back:
+// only proves what is on its disk, which may be many seconds behind.
 //
-//  1. The replica is still complete where it was then.
-//  2. It is complete at the end of the snapshot that it was receiving then, if it has reached that
-//     seqno on the same stream. A new stream replaces the rest of a snapshot by a longer one, which
-//     leaves out overwritten changes. And until its first marker arrives, the engine still reports
-//     the old end. So an end only counts if its marker arrived while the current stream was live.
+// The previous reading proves more, on two conditions. It must have been taken on the same
+// connection, and so from the same incarnation. And no command since then may have deleted the
+// copy, or rolled it back. There are then two proofs:
+//
+//  1. The replica is still complete up to the seqno at which it was complete in the previous
+//     reading.
+//  2. If the replica was in the middle of a snapshot in the previous reading, and has now reached
+//     the end of that snapshot on the same stream, it is complete up to that end.
+//
+// The second proof needs the same stream, because a new stream replaces the rest of a snapshot by a
+// longer snapshot, which leaves out overwritten changes. And until the new stream's first snapshot
+// marker arrives, the engine still reports the end of the old snapshot. So the end of a snapshot
+// only counts if its marker arrived while the current stream was live.
 //
 // Both proofs rely only on the changes that the engine has applied, because frames that the relay
 // has forwarded may still be in a socket's buffer.
 //
 // Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
-// streams. An ephemeral replica has no disk to fall back on: without the proof it counts as empty.
+// streams. An ephemeral replica has no disk to fall back on, so without a proof it counts as empty.
 
 // snapshotReading is a reading of some copies, with the state of their streams.
 type snapshotReading struct {
 	client *kv.Client
-	// resets counts the finished resets, and requests counts the stream requests of each vbucket.
-	// Both are taken before the engine is queried.
+	// resets counts the commands that have finished so far and may have deleted or rolled back a
+	// copy: see [copyResets]. requests counts the stream requests of each vbucket. Both are taken
+	// before the engine is queried.
 	resets   uint64
 	requests map[uint16]uint64
 	// live are the vbuckets that had a live stream when the reading began, and no pending request
@@ -50,8 +57,8 @@ type copyResets struct {
 	// last is the value that the tracker's count of finished resets had just after this copy's
 	// latest reset.
 	last uint64
-	// failed means that a reset has failed. That reset may still take effect, unless the copy has a
-	// live stream.
+	// failed means that a reset has failed, for example by a timeout. The engine may still carry
+	// that reset out later, unless the copy has had a live stream since.
 	failed bool
 }
 
@@ -125,8 +132,9 @@ func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotR
 	return r
 }
 
-// finish corrects the engine's answer in place, and keeps it for the next reading. status must be
-// from after the answer.
+// finish raises the complete seqnos in the engine's answer, in place, and keeps the answer for the
+// next reading. The argument status is the status of the replications, and must have been read
+// after the engine answered.
 func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucketInfo, status dcp.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -15,10 +15,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in
-// quarantine: their streams are requested, but not waited for. A vbucket that would be rolled back
-// is requested at once, because the refusal makes the janitor compare the copies again. Rollbacks
-// are never deferred, since the comparison could be out of date by then.
+// openStreams executes a [workercmd.OpenStreams], with which a repair ends.
+//
+// A vbucket whose stream has crashed a connection is in quarantine. Its stream is only requested
+// for later, and the command doesn't wait for it. The exception is a vbucket that would be rolled
+// back. Its stream is requested at once, because the refusal makes the janitor compare the copies
+// again.
+//
+// A stream that is allowed to roll a copy back is never put off, since the comparison could be out
+// of date by then.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
@@ -28,7 +33,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 		return err
 	}
 	for _, link := range status.Links {
-		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) { // the repair has just admitted clients, for which the link is waiting
+		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) {
+			// The link is waiting for a restarted node to admit clients. The repair has just
+			// admitted them, so the link can retry now.
 			w.replications.Returned(link.Producer)
 			w.replications.Returned(w.node)
 		}
@@ -59,9 +66,11 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	return w.replications.ResumeLater(ctx, r.Epoch, quarantined)
 }
 
-// resume opens streams within the command's ConnectTimeout. After that timeout it still waits for
-// the streams that have a connection: if they were left to finish in the background, the next epoch
-// would reset a connection that is merely slow.
+// resume opens streams without rolling a copy back. Streams that have no connection after the
+// command's ConnectTimeout fail, and are left to open in the background.
+//
+// resume keeps waiting for the streams that do have a connection. If they were left to finish in
+// the background, the next epoch would reset a connection that is merely slow.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
@@ -82,8 +91,8 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 		return err
 	}
 
-	// The results of the other streams were lost with the call, and the janitor needs to know which
-	// of them would roll back.
+	// Cancelling the call has lost the results of the streams that do have a connection. Ask for
+	// those again, because the janitor needs to know which of them would roll back.
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError

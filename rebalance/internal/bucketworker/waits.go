@@ -21,17 +21,20 @@ import (
 const (
 	// persistenceConnections is the number of connections for persistence waits.
 	persistenceConnections = 4
-	// The waits that have no connection are polled every queuePollInterval. An engine flushes at
-	// its lowest priority, so on a busy machine the polls would delay what they wait for. There,
-	// the interval is queuePollFactor times the length of the last poll, up to the maximum.
+	// The waits that have no connection yet share a poll of the persisted seqnos, normally every
+	// queuePollInterval. An engine flushes at its lowest priority, so on a busy machine frequent
+	// polls would delay the very flushes that they wait for. So if a poll is slow, the next
+	// interval is queuePollFactor times as long as that poll took, up to maxQueuePollInterval.
 	queuePollInterval, maxQueuePollInterval = 250 * time.Millisecond, 2 * time.Second
 	queuePollFactor                         = 15
 )
 
 // persistenceWaits queues the waits for a node to persist writes. Such a wait blocks its connection
-// for up to 30 s, and the node speeds up persistence only for the first vbucket. So each connection
-// has one wait at a time. The disk doesn't follow the order of the queue, so the other waits share
-// a poll meanwhile.
+// for up to 30 s, and the engine only speeds up persistence for the first vbucket that a connection
+// waits for. So each connection has one wait at a time.
+//
+// The disk may well persist the vbuckets in another order than that of the queue. So the waits that
+// have no connection yet share a poll of the persisted seqnos, and end as soon as it shows theirs.
 type persistenceWaits struct {
 	all  []engineconn.KV
 	free chan engineconn.KV
@@ -133,7 +136,9 @@ func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) 
 			return
 		}
 		for interval := queuePollInterval; timing.Sleep(ctx, interval); {
-			queue := w.queue() // for a later wait, the reading could show a copy that has been replaced
+			// The queue is taken before the reading. For a wait that began later, the reading could
+			// still show an old copy that has been replaced since.
+			queue := w.queue()
 			if len(queue) == 0 {
 				break
 			}
@@ -162,7 +167,8 @@ func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
 			}
 		}
 	})
-	if err != nil { // each wait still gets a connection in its turn, and any error from there
+	if err != nil {
+		// Each wait still gets a connection in its turn, and reports any error that it meets there.
 		w.log.Debug("persisted_seqnos_not_read", "err", err)
 		return nil
 	}

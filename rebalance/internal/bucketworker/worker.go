@@ -39,8 +39,9 @@ type nodeConnections struct {
 	files       *downloads
 }
 
-// run executes a command. When fence ends, the next part of the command does not start. Requests
-// already sent to the node are not cancelled, because it may still act on them.
+// run executes a command. Once the context fence has ended, no further part of the command starts.
+// Requests that have already been sent to the node are not cancelled, because the node may still
+// act on them.
 func (w *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
 	if fence.Err() != nil {
 		return nil, context.Cause(fence)
@@ -158,8 +159,8 @@ func (w *worker) deleteCopy(ctx, fence context.Context, connect connector, vb ui
 	return err
 }
 
-// applyStates is the janitor's first phase. It tries to set every requested vbucket state, and
-// returns the failures.
+// applyStates executes a [workercmd.ApplyStates]. It tries to set every requested state, even if
+// some fail, and returns the failures. It only deletes copies if all states were set.
 func (w *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates) error {
 	if err := w.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
 		return err

@@ -17,10 +17,12 @@ type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
-	// shut counts how often any node was made to refuse clients.
+	// shut counts how often any of these connections has made a node refuse clients. Each change
+	// invalidates what the connections have cached about admissions: see [admission].
 	shut atomic.Int64
-	// loaded maps a [bucketOn] to its [loadedSeqnos], until the bucket admits clients or is
-	// deleted.
+	// loaded has the seqnos that restarted actives had in their files, if they were read before a
+	// manifest was sent: see loaded.go. It maps a [bucketOn] to its [loadedSeqnos]. An entry is
+	// removed when the bucket admits clients, or is deleted.
 	loaded sync.Map
 
 	mu sync.Mutex
@@ -28,8 +30,9 @@ type Connections struct {
 	open map[*kv.Session]string
 }
 
-// Dial returns a [Dial] for the nodes that find returns. endpoint is called for each new
-// connection.
+// Dial returns a function that connects to nodes by name. The function find looks a node up, and
+// returns another function that gives the node's current endpoint. That second function is called
+// for each attempt to connect, so it can follow a change of address.
 func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, ok bool), log *slog.Logger) Dial {
 	return func(node, bucket string) (KV, error) {
 		endpoint, ok := find(node)

@@ -30,7 +30,7 @@ func (f Failed) Error() string {
 	return strings.Join(texts, "; ")
 }
 
-// Unwrap returns the errors, by node.
+// Unwrap returns the errors, sorted by the names of their nodes.
 func (f Failed) Unwrap() []error {
 	errs := make([]error, 0, len(f))
 	for _, node := range slices.Sorted(maps.Keys(f)) {

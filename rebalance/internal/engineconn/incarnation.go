@@ -9,13 +9,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// An engine loads a bucket from its files at each start, and may have lost changes by then. So
-// every incarnation gets an ID, which the engine keeps as the bucket's "uuid" setting. All
-// connections to a bucket close when it is unloaded, so the ID only has to be read once per
-// connection.
+// An engine loads a bucket from its files at each start, and may have lost changes by then. One
+// such lifetime of a bucket in an engine is called an incarnation. To notice restarts, we give
+// every incarnation an ID, which the engine keeps as the bucket's "uuid" setting. All connections
+// to a bucket close when it is unloaded, so the ID only has to be read once per connection.
 
-// incarnationPrefix distinguishes our IDs from a uuid that another manager has set, and may reuse
-// after a restart.
+// incarnationPrefix begins each of our IDs. A uuid without it was set by another manager, which may
+// use the same uuid again after a restart, so it doesn't identify an incarnation.
 const incarnationPrefix = "load-"
 
 // NewIncarnationID returns the parameter for CREATE_BUCKET that gives the incarnation a fresh ID.
@@ -49,9 +49,9 @@ func (s sessionKV) Pin(ctx context.Context) (_ KV, incarnation string, err error
 	return s, incarnation, nil
 }
 
-// PinIncarnation is like [KV].Pin, for a command that relies on the incarnation with the ID wanted.
-// It fails with [ErrRestarted] if the engine has a different incarnation. An empty ID matches any
-// incarnation.
+// PinIncarnation is like [KV].Pin, for a command that relies on one particular incarnation, whose
+// ID is in the argument wanted. It fails with [ErrRestarted] if the engine has a different
+// incarnation. An empty ID matches any incarnation.
 func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
 	pinned, incarnation, err := bucket.Pin(ctx)
 	if err == nil && wanted != "" && incarnation != wanted {

@@ -9,22 +9,25 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A restarted engine changes its actives before it admits clients, so their high seqnos don't show
-// what they had in their files. The start of a copy's first checkpoint does, until later changes
-// displace that checkpoint. A few new collections are enough for that, and they arrive in two ways:
+// A restarted engine changes its actives even before it admits clients, so their high seqnos don't
+// show what they had in their files. This file finds that out. Normally the seqno is the start of
+// the copy's first checkpoint in memory. But later changes can displace that checkpoint. A few new
+// collections are enough for that, and they arrive in two ways:
 //
 //   - The warm-up creates the collections that a copy lacks. It first begins a new branch at the
-//     end of the file, as it does after any crash, so the failover log has the seqno.
-//   - We send a manifest after the warm-up. That begins no branch, so the seqnos are read and
-//     remembered before the manifest is sent.
+//     end of the file, as it does after any crash. So the failover log has the seqno.
+//   - We send a manifest after the warm-up. That begins no branch, so we read the seqnos, and
+//     remember them, before we send the manifest.
 //
-// If anything else displaces the checkpoint after a clean stop, the newest branch began earlier
-// than the end of the file. A seqno that is too low is safe: the copy then seems to share less
-// history with its replicas than it does, and is never taken for a copy that has all their changes.
+// If anything else displaces the checkpoint after a clean stop, we use the start of the newest
+// branch, which may be lower than the end of the file. A seqno that is too low is safe. The copy
+// then seems to share less history with its replicas than it does, so it is never taken for a copy
+// that has all their changes.
 
 // LoadedSeqnos returns the seqno that each active copy had when it was loaded from its file, or a
 // lower one if that can't be found out any more. It returns nil if the engine doesn't list its
-// checkpoints. bucket must come from [KV].Pin, and copies is an earlier reading.
+// checkpoints. The argument bucket must come from [KV].Pin. The argument copies has the states of
+// the copies, which the caller has read before.
 func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
 	loaded, err = firstCheckpoints(ctx, bucket, copies)
 	if err == nil {
@@ -59,7 +62,9 @@ func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	return starts, err
 }
 
-// correctDisplaced corrects loaded for copies whose first checkpoint may have been displaced.
+// correctDisplaced corrects the entries of the map loaded for copies whose first checkpoint may
+// have been displaced. It uses the remembered seqno if there is one, and otherwise the start of the
+// newest branch.
 func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	var remembered map[uint16]uint64
 	if s, ok := bucket.(sessionKV); ok {
@@ -86,10 +91,11 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	})
 }
 
-// correctInsideSnapshots corrects loaded for copies that were promoted in the middle of a snapshot,
-// and have taken no write since. Their first checkpoint begins at the start of that snapshot, which
-// would look like data loss. Their persisted seqno is used instead: an active's first write to disk
-// ends the snapshot, so until then its file is as it was loaded.
+// correctInsideSnapshots corrects the entries of the map loaded for copies that were promoted in
+// the middle of a snapshot, and have taken no write since. Their first checkpoint begins at the
+// start of that snapshot, which would look as if they had lost data. Their persisted seqno is used
+// instead. It is still the end of the file as it was loaded, because an active's first write to
+// disk would have ended the snapshot.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {
@@ -116,8 +122,9 @@ type loadedSeqnos struct {
 	seqnos      map[uint16]uint64
 }
 
-// SetManifest first remembers the result of [LoadedSeqnos], if the bucket doesn't admit clients
-// yet.
+// SetManifest sends a collections manifest. If the bucket doesn't admit clients yet, it first
+// remembers the result of [LoadedSeqnos], because the manifest may displace the checkpoints that
+// this result comes from.
 func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) (err error) {
 	if s.pinned, err = s.Client(ctx); err != nil {
 		return err

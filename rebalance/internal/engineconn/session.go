@@ -71,7 +71,8 @@ type Dial func(node, bucket string) (KV, error)
 // sessionKV implements [KV] with a kv.Session.
 type sessionKV struct {
 	session *kv.Session
-	// pinned is the only connection to use, unless it is nil.
+	// pinned is set in a view that [KV].Pin has returned. All calls then use this connection, and
+	// fail instead of reconnecting.
 	pinned      *kv.Client
 	incarnation *atomic.Pointer[knownIncarnation]
 	// admitted is set once the node was seen to admit clients.
@@ -81,8 +82,9 @@ type sessionKV struct {
 	node, bucket string
 }
 
-// admission records that a node admits clients. It is valid until the connection breaks or clients
-// are refused again.
+// admission caches the fact that a node admits clients, because asking the engine is expensive. It
+// is valid while the connection is still the one in the field client, and [Connections].shut still
+// has the value in the field shut.
 type admission struct {
 	client *kv.Client
 	shut   int64
@@ -212,7 +214,9 @@ func (s sessionKV) Admits(ctx context.Context) (bool, error) {
 			}
 		})
 		if admits {
-			s.admitted.Store(&admission{c, shut}) // stays valid: a restart, after which clients are refused, also breaks the connection
+			// This can be cached. A restart makes the engine refuse clients again, but it also
+			// breaks the connection.
+			s.admitted.Store(&admission{c, shut})
 		}
 		return admits, err
 	})
