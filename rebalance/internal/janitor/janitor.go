@@ -34,8 +34,9 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
-	// TotalSave means that the user has set Limits.Apply, which is then the timeout for a whole
-	// save of diverged changes.
+	// TotalSave means that the user has set Limits.Apply. That limit is then the timeout for a
+	// whole save of diverged changes. Otherwise it only limits how long a save may make no
+	// progress.
 	TotalSave bool
 
 	Staleness *nodes.Staleness
@@ -150,9 +151,10 @@ type Request struct {
 	Unattended bool
 }
 
-// How long a run waits for a replication to connect. The run blocks all other repairs meanwhile. A
-// command waits longer, because a restored link may only be retried after 10 s. A rebalance waits
-// as long as its moves would.
+// These constants say how long a run waits for a replication to connect. The run blocks all other
+// repairs meanwhile, so an unattended run only waits briefly. A run that a command has requested
+// waits longer, because a link that has just been restored may only be retried after 10 s. A
+// rebalance uses neither timeout, and waits as long as its moves would.
 const (
 	connectTimeout        = 3 * time.Second
 	commandConnectTimeout = connectTimeout + 10*time.Second
@@ -268,8 +270,8 @@ func (p *process) next(c *actors.Context) {
 // failed-over nodes.
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
-	// Skip failed-over nodes whose engines have stopped: their agents back off before trying the
-	// engine again, which would delay each bucket's rebuild.
+	// The failed-over nodes whose engines have stopped are left out. Their agents back off before
+	// they try the engine again, which would delay each bucket's rebuild.
 	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
 	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
@@ -280,8 +282,9 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
-		// The request may still reach the agent of an unresponsive node, but a rebalance must not
-		// wait for the timeout in each bucket.
+		// Also try the failed-over nodes that don't respond, because the request may still reach
+		// their agents. This is skipped in a run for particular buckets, since a rebalance must not
+		// wait for the timeout in each of its buckets.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -311,12 +314,16 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 	options := repair.Options{
 		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
-	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
+	if request.Reason == ReasonFailover && request.Unattended {
+		// The rebuild is waiting for this run, so skip the repair if a check finds no need for it.
+		// But only a full run reports lost vbuckets, so don't skip it if there are any.
 		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil &&
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
-	if !options.OnlyIfNeeded { // there is no check to share, and the repair should begin with the latest document
+	if !options.OnlyIfNeeded {
+		// This run makes no check that it could share with the other buckets. So wait now, and let
+		// the repair begin with the latest document.
 		awaitStart()
 	}
 	if request.Unattended {
@@ -377,8 +384,9 @@ func (p *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []e
 	}
 }
 
-// Join adds the named nodes to a bucket's servers. With readmit, their old copies fill empty slots
-// in the chains, where their histories allow. Their remaining copies are reserved for moves.
+// Join adds the named nodes to a bucket's servers. If the argument readmit is set, their old copies
+// fill empty slots in the chains, where their histories allow that. Their remaining copies are
+// reserved, so that moves can reuse them.
 func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readmit bool) error {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {
@@ -429,15 +437,17 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
-	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil { // later raises reach the new servers
+	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil {
+		// This catches up on the raises of the maximum TTL so far. Later raises reach the new
+		// servers like all others.
 		return err
 	}
 	return j.Workers.Start(ctx, bucket, servers)
 }
 
-// shareManifest sends the collections manifest to servers. It only fails if a joining node doesn't
-// receive the manifest, because the manifest that the node already has would count once the node
-// has joined.
+// shareManifest sends the collections manifest to the given servers. It only fails if one of the
+// joining nodes doesn't receive the manifest. Such a node may have an outdated manifest of its own,
+// which would count as one of the bucket's once the node had joined.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {

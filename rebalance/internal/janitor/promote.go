@@ -25,7 +25,9 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if !slices.Contains(candidates(held), node) {
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
-	if errors.As(held, new(*cluster.HalfBuilt)) { // unlike after a conflict, no copy keeps the missing changes
+	if errors.As(held, new(*cluster.HalfBuilt)) {
+		// Promoting a half-built copy may lose documents for good. After a conflict, the other
+		// copies keep the changes that the promoted copy lacks, but here no copy has them.
 		doc, err := j.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return err

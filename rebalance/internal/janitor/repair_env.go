@@ -59,7 +59,9 @@ func (w repairWorkers) Heard(node string) bool { return !w.parts.Health.Node(nod
 
 func (w repairWorkers) WritesFail(node string) bool {
 	n := w.parts.Health.Node(node)
-	return n.DiskWasFull && n.DiskFails // the first outlasts the failure, and the second includes reads
+	// Neither flag is enough on its own. DiskWasFull stays set after the writes work again, and
+	// DiskFails is also set if only reads fail.
+	return n.DiskWasFull && n.DiskFails
 }
 
 func (w repairWorkers) LastHeard(node string) time.Time {

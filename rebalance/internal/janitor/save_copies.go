@@ -14,8 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// SaveCopies saves all readable documents of a node's replicas. They keep their streams: whatever
-// arrives meanwhile is on the actives too. Without vbs, it only checks that saving is set up.
+// SaveCopies saves all readable documents of a node's replicas of the given vbuckets. The replicas
+// keep their streams meanwhile. Changes that arrive during the save needn't be saved, because the
+// actives have them too. If the argument vbs is empty, SaveCopies only checks that saving is set
+// up.
 func (j *Janitor) SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	tails, err := j.wholeCopies(ctx, doc, node, vbs)
 	if err != nil {
@@ -48,7 +50,9 @@ func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, v
 		return err
 	}
 	p := j.Parts
-	if err := p.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil { // Save isn't a worker's command, so nothing else checks it
+	if err := p.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil {
+		// Commands to workers are checked by the guard on their way. This request isn't one, so it
+		// has to be checked here.
 		return err
 	}
 	saved, err := saver{p}.send(ctx, node, workercmd.Save{Bucket: doc.Name, Prune: tails})

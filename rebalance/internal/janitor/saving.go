@@ -23,12 +23,14 @@ import (
 // the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
-// marks is the store's record diverged/BUCKET, which was added in 0.5.
+// marks returns the store's record diverged/BUCKET, which was added in release 0.5. It lists the
+// diverged copies that are being saved, or have been.
 //
-// A mark in an older copy is harmless: it only applies while the copy has the same high seqno, and
-// only counts as saved on the same branch. A later mark is lost, so its changes are saved again.
-// But a copy whose save was interrupted is still a replica, and may then be deleted without being
-// saved.
+// If the store is restored from an older copy, it may have outdated marks. These are harmless: a
+// mark only applies while the vbucket's copy has the same high seqno, and only counts as saved on
+// the same branch. The store may also lack later marks, and those changes are then saved again. But
+// a copy whose save was interrupted is still a replica, and without its mark it may be deleted
+// unsaved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }
@@ -45,7 +47,8 @@ func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Ma
 	return s.marks(bucket).Save(ctx, marks)
 }
 
-// send has a request carried out by a node's agent, or does it itself.
+// send passes a request to a node's agent. If the node has no agent, the manager carries the
+// request out itself.
 func (s saver) send(ctx context.Context, node string, request workercmd.Save) (saved workercmd.Saved, err error) {
 	p := s.parts
 	_, hasAgent := p.Members.AgentOf(node)
@@ -107,7 +110,7 @@ func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc)
 }
 
 // SaveDiverged saves the changes of a bucket that only a failed-over node has. The node must have
-// loaded the bucket, and nothing else may run. whole is as in [repair.Repairer.Save].
+// loaded the bucket, and nothing else may run. The argument whole is as in [repair.Repairer.Save].
 func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}

@@ -102,9 +102,9 @@ func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 	return members
 }
 
-// take takes over a member's standalone bucket if it has documents. With anySize, any number of
-// vbuckets is accepted, and a later request to create the bucket can still choose the other
-// settings. The caller holds mu.
+// take takes over a member's standalone bucket if it has documents. If the argument anySize is set,
+// the bucket may have any number of vbuckets, and a later request to create the bucket can still
+// choose its other settings. The caller must hold b.mu.
 func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := b.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
@@ -233,7 +233,9 @@ func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.
 	}
 }
 
-// CheckName returns the error of TakeOrConfigure if that would only say that the name is in use.
+// CheckName returns an error if a request to create a bucket would fail because the name is in use.
+// That is so if the cluster has such a bucket, unless the bucket was taken over and is still
+// waiting for its settings.
 func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error {
 	if _, err := b.Buckets.Get(ctx, bucket); err != nil {
 		return catalog.IgnoreNotFound(err)

@@ -81,7 +81,9 @@ func (j *Janitor) watch(ctx context.Context) error {
 // disks.
 func (j *Janitor) recordPersistence(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time) {
 	if config, err := j.Creator.Config(ctx, bucket); err != nil || config.Kind == cluster.Ephemeral {
-		return // after an error, the bucket has been deleted, or the poll reports that the store fails
+		// An ephemeral bucket has no disk. An error needn't be reported here: either the bucket has
+		// been deleted, or the store fails, which the poll reports itself.
+		return
 	}
 	for node, answer := range answers {
 		j.Health.RecordCopies(node, bucket, answer, asked)

@@ -15,7 +15,8 @@ import (
 // cause; [crashVerdict] does the same for a crashed replication. A rebalance that is being stopped
 // is left to finish, because the stop has a timeout anyway.
 type abortMachine struct {
-	// skips means that the rebalance goes on with the next bucket if one is refused.
+	// skips means that the rebalance goes on with the next bucket if it has to refuse one: see
+	// [isRefusal].
 	skips bool
 	// bucket is the bucket that is being prepared, moved or finished. moving means that its
 	// vbuckets are being moved.
@@ -29,7 +30,8 @@ type abortMachine struct {
 	// the consecutive preparations of this bucket during which a node restarted.
 	restarted string
 	restarts  int
-	// refused names the first bucket that was skipped, and wraps the reasons for all of them.
+	// refused is the error that the rebalance ends with if it has skipped buckets. It names the
+	// first of them, and wraps the reasons for all of them.
 	refused *cluster.RebalanceError
 }
 
@@ -94,8 +96,9 @@ func (m *abortMachine) skip(refusal error) verdict {
 	return verdict{skipBucket, refusal}
 }
 
-// isRefusal reports whether err only protects one bucket's data until an operator has decided. The
-// failure of a node or of the store would affect the other buckets too.
+// isRefusal reports whether an error only means that one bucket is left alone, to protect its data
+// until an operator has decided. The rebalance can then go on with the other buckets. The failure
+// of a node or of the store is no refusal, because it would affect those buckets too.
 func isRefusal(err error) bool {
 	switch e := err.(type) { //nolint:errorlint // a refusal may be wrapped together with a failure
 	case *cluster.LostVBuckets, *cluster.DivergedCopies, *cluster.NoActive, *cluster.StoreOlderError,
@@ -121,8 +124,9 @@ func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	return verdict{}
 }
 
-// handleNodeFailed handles the failure of a node that the rebalance needs, given its cause and
-// whether the node may return. overdue means that the node has had enough time to return.
+// handleNodeFailed handles a change in the health of a node that the rebalance needs. The argument
+// current says whether the node is fine, may return, or is lost, and the argument why is the cause
+// of its failure. The argument overdue means that the node has had enough time to return.
 func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdue bool) verdict {
 	switch {
 	case current == nodes.Fine, m.stopping, m.blaming:
@@ -149,9 +153,10 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 }
 
 // crashVerdict decides whether the crash of a replication, in any bucket, aborts the moves of the
-// given bucket, whose nodes are listed in servers. A crash on a failed-over node does no harm: the
-// node's agent only reports the crash once the node is back. Crashes before and after the moves are
-// ignored too, because the connection is restarted.
+// given bucket, whose nodes are listed in servers. A crash on a node that is no longer a server
+// does no harm. It is reported when a failed-over node comes back, because its agent couldn't
+// report it earlier. Crashes before and after the moves are ignored too, because the connection is
+// restarted.
 func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
 	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
 		return verdict{}

@@ -29,7 +29,8 @@ type bucketWork struct {
 	order Order
 	// name is the bucket's name, and run the ID of the rebalance.
 	name, run string
-	// stage counts the earlier entries in the report. Only a [KeepCopy] repeats a bucket.
+	// stage counts the bucket entries that come before this one in the report. It only matters for
+	// a [KeepCopy], which goes through its one bucket several times.
 	stage int
 	// repairAll makes the janitor check all buckets first, because a restarted node admits no
 	// clients until the janitor has checked it.
@@ -45,7 +46,9 @@ type bucketWork struct {
 	keepsActives bool
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
-	// early is the target that was chosen before the repair, if any, and the map at that time.
+	// early has the target map that [bucketWork.narrowReservation] has chosen before the repair, if
+	// any, and the bucket's map at that time. That target is only used if the repair leaves the map
+	// unchanged.
 	early struct{ from, target vbmap.Map }
 	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -54,8 +57,9 @@ type bucketWork struct {
 	discarded cluster.Divergence
 	// evicts is as in [cluster.BucketReport].
 	evicts uint64
-	// inDoubt are the vbuckets that findings keep from their planned chains, and staying the nodes
-	// that can't leave because of findings. refusal is to be reported after the other moves.
+	// inDoubt lists the vbuckets that can't get their planned chains because of findings. staying
+	// lists the nodes that can't leave because of findings. refusal is the error to report for
+	// those vbuckets, once the other moves are done.
 	inDoubt []uint16
 	staying []string
 	refusal error
@@ -148,7 +152,8 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	return refusal
 }
 
-// recheck refuses a move because of what has been found since it was planned.
+// recheck refuses a move if a finding, or a conflict between collections, has come up since the
+// move was planned.
 func (w *bucketWork) recheck(plan move.Plan) error {
 	return cmp.Or(w.recheckFindings(plan), w.recheckCollections(plan))
 }
@@ -199,7 +204,10 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 		}
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
-	if w.order.Kind == Reconciliation && len(discard) == 0 { // an operator's consent holds even if nothing can be saved
+	if w.order.Kind == Reconciliation && len(discard) == 0 {
+		// This only applies if no operator has consented to discarding copies. The manager's own
+		// decision requires that the changes are saved, whereas an operator's consent holds even if
+		// nothing can be saved.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -430,11 +438,21 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 	return w.checkLost(ctx, lost)
 }
 
-// checkLost returns lost unless the rebalance leaves these vbuckets alone, or may recreate them
-// empty. Only an operator's rebalance recreates them, and not while a failed-over node may have
-// their data. But a cache isn't worth waiting for, and no ephemeral bucket survives the restart of
-// a node that is down. If such a node was only cut off, its copies are kept as diverged. Reconcile
-// recreates the vbuckets of such buckets too, because their failover has accepted the loss.
+// checkLost decides whether vbuckets without any copy stop the rebalance, and returns the error in
+// the argument lost if they do. A rebuild leaves such vbuckets alone, so it goes ahead. A rebalance
+// that balances the bucket would recreate them empty:
+//
+//   - An automatic add-back never does that.
+//   - An operator's rebalance does, but not while a failed-over node may still have their data.
+//   - A reconciliation doesn't, unless one of the following exceptions applies.
+//
+// There are two exceptions, for an operator's rebalance and for a reconciliation. A cache isn't
+// worth waiting for. Nor is an ephemeral bucket whose failed-over nodes are all down, because it
+// won't survive their restart. If such a node was only cut off, its copies are kept as diverged. A
+// reconciliation may recreate the vbuckets of such buckets because their failover has already
+// accepted the loss.
+//
+// The remaining kinds are stopped in the same cases as an operator's rebalance.
 func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
 	switch kind := w.order.Kind; {
 	case len(lost.VBs) == 0, kind.Rebuilds():

@@ -8,17 +8,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 )
 
-// checkCollections moves no active while the servers' collections are in conflict: a copy that
-// becomes active drops whatever its new node's manifest lacks.
+// checkCollections makes sure that no active moves while the servers' collections are in conflict.
+// A copy that becomes active drops every collection that its new node's manifest lacks. An
+// automatic rebalance or a [RequestedRebuild] then only moves replicas, and any other rebalance is
+// refused.
 func (w *bucketWork) checkCollections(ctx context.Context) error {
-	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the record may be 30 s old
+	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the stored record of conflicts may be 30 s old
 		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("collections_not_shared", "err", err)
 	}
 	doc, err := w.Buckets.Look(ctx, w.name)
 	if err != nil {
 		return err
 	}
-	record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
+	record, _ := collections.ParseRecord(doc.Collections) // package publish replaces an unreadable record
 	if record.Conflict == nil {
 		return nil
 	}

@@ -9,8 +9,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checkExpiry warns if new copies shorten the lives of documents. The manager then moves no active
-// by itself, because even a reused copy may have been built that way, or be rolled back to zero.
+// checkExpiry checks whether a new copy of the bucket would let documents expire too early, because
+// of a maximum TTL. If so, it refuses the bucket if the order asks for that, and otherwise logs a
+// warning.
+//
+// An automatic rebalance then only moves replicas. It doesn't even promote an existing copy,
+// because that copy may have been built with shortened expiries, or may be rolled back to zero and
+// built again.
 func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -39,8 +44,9 @@ func ExpiryRefusal(bucket string) error {
 	return fmt.Errorf("%w (--allow-expiry): %s", cluster.ErrExpiryNotConfirmed, maxttl.ShortenedCopiesWarning(bucket))
 }
 
-// withActivesOf returns target with the actives of current. Where target wants another active, that
-// node becomes a replica if the current active was to be one.
+// withActivesOf returns a target map in which each vbucket keeps the active that it has in the
+// current map. If the target wanted that node as a replica, the node that it wanted as the active
+// takes that replica slot instead.
 func withActivesOf(current, target vbmap.Map) vbmap.Map {
 	target = target.Clone()
 	for vb, chain := range target {

@@ -210,8 +210,9 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// Clients wait for the commit, so the query that it needs overlaps the takeover. That is
-		// late enough: the new copies are complete, and a takeover never rolls one back.
+		// The commit needs the purge seqno of the old active, and clients wait for the commit. So
+		// that seqno is read during the takeover. This is not too early: the new copies are
+		// complete by now, and a takeover never rolls one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}
@@ -263,8 +264,9 @@ func (m *runningMove) announceStep(c *actors.Context, step cluster.Step) {
 	m.Events.Publish(event)
 }
 
-// ask sends a command to a worker, whose answer arrives as an [actors.Response]. A hold may have
-// begun since the rebalance checked the bucket, and the command then fails without being sent.
+// ask sends a command to a worker, whose answer arrives as an [actors.Response]. The bucket may
+// have become held since the rebalance checked it, for example because the nodes turn out to have a
+// newer map. The command then fails without being sent.
 func (env moveEnv) ask(c *actors.Context, e move.Ask) {
 	if hold := env.Guard.Hold(env.bucket, e.Command); hold != nil {
 		c.Send(c.Self(), actors.Response{Tag: e.ID, Err: hold})
@@ -294,8 +296,9 @@ func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan e
 	return recorded
 }
 
-// commit writes the new chains into the map and has it published, once their sources are recorded.
-// recorded is nil if that has yet to begin.
+// commit writes the new chains into the map, and has the map published. It first waits until the
+// purge seqnos of the old actives are stored. The channel recorded delivers the result of that. If
+// it is nil, commit stores them itself.
 func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan error) {
 	if recorded == nil {
 		recorded = env.recordSources(c, e.Plans...)

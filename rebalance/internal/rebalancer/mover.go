@@ -186,7 +186,7 @@ func (m *Mover) answerAbort(e move.AnswerAbort) {
 	switch {
 	case e.Answer == move.MoveAborted:
 		caller.from.Reply(nil)
-	case e.Answer == move.MoverOver && e.Cause != nil: // only the text: errors.Is must not match the cause
+	case e.Answer == move.MoverOver && e.Cause != nil: // includes only the text, so that errors.Is doesn't match the cause
 		caller.from.Fail(fmt.Errorf("%w: %s", cluster.ErrNotRunning, e.Cause.Error()))
 	case e.Answer == move.MoverOver:
 		caller.from.Fail(cluster.ErrNotRunning)
@@ -263,7 +263,9 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
 			m.set = m.moves[e.Plans[0].VB]
 		case move.Proceed:
-			effects = append(m.proceed(c, e.VB), effects...) // no switch begins after a refusal
+			// The effects of a refusal go first, so that they end the moves before any other switch
+			// begins.
+			effects = append(m.proceed(c, e.VB), effects...)
 		case move.StopMove:
 			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
 		case move.AbortMove:

@@ -7,7 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Kind says what a rebalance is for. Unlike Who, callers can't set it. The values are stored.
+// Kind says what a rebalance is for. Callers can choose the text in a request's field Who, but they
+// can't set the kind, so decisions rely on the kind. Its values are stored.
 type Kind string
 
 const (
@@ -31,7 +32,8 @@ const (
 
 var kinds = map[Kind]struct {
 	balances, resumes, yields bool
-	// who is only set for automatic kinds. Release 0.8 tells them apart by this text.
+	// who is the text for the request's field Who. It is only set for automatic kinds. Release 0.8
+	// has no kinds, and tells those rebalances apart by this text.
 	who string
 }{
 	Rebalance:        {balances: true, resumes: true},
@@ -52,8 +54,9 @@ func (k Kind) Automatic() bool { return kinds[k].who != "" }
 // Balances reports whether the buckets get balanced maps.
 func (k Kind) Balances() bool { return kinds[k].balances }
 
-// Resumes reports whether the orchestrator retries the rebalance, and the next manager continues
-// it. The other kinds are decided again, because the facts may have changed by then.
+// Resumes reports whether the orchestrator retries such a rebalance after a failure, and whether
+// the next manager continues it. For the other kinds, the manager decides afresh whether a
+// rebalance is needed, because the facts may have changed by then.
 func (k Kind) Resumes() bool { return kinds[k].resumes }
 
 // Yields reports whether an add-back or an operator's rebalance may stop the rebalance.
@@ -97,9 +100,10 @@ type Order struct {
 	// Rebuild says which chains a rebuild fills, and Avoid where it must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning lists, by bucket, the nodes that get their vbuckets back in a [Return]; no other
-	// node joins. Their diverged copies are saved, and then deleted. Leaving lists the nodes to
-	// empty because an operator had already begun to empty them.
+	// Returning lists, by bucket, the nodes that get their vbuckets back in a [Return]. No other
+	// node joins. The diverged copies of these nodes are saved, and then deleted. Leaving lists, by
+	// bucket, the nodes whose copies the same rebalance moves away, because an operator had already
+	// begun to empty them.
 	Returning, Leaving map[string][]string
 	// Discard lists the nodes whose diverged copies a [Reconciliation] saves, and then deletes.
 	Discard []string

@@ -117,7 +117,8 @@ type (
 // New returns the process of a rebalance. It publishes its progress in state, and sends [Ended] to
 // parent when it is over.
 func New(parts *Parts, id string, order Order, parent *actors.PID, state *RunState) actors.Process {
-	if order.Kind == Handover { // it copies nothing, and has a deadline
+	if order.Kind == Handover {
+		// A handover ignores the throttle, because it copies nothing, and has a deadline.
 		unthrottled := *parts
 		unthrottled.Throttle = new(atomic.Pointer[cluster.Throttle])
 		unthrottled.Throttle.Store(new(cluster.Throttle))

@@ -307,8 +307,10 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 	return nil
 }
 
-// complete ends a rebalance that has finished all buckets. It first withdraws the permissions to
-// delete diverged copies, which it has used up unless it has skipped a bucket.
+// complete ends a rebalance that has finished all buckets. An operator may have allowed the
+// diverged copies of some nodes to be deleted. That consent is now used up, so complete withdraws
+// it first. The consent stays if the rebalance has skipped a bucket, or was an automatic one or a
+// rebuild.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	if r.abort.refused != nil || r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {
@@ -355,7 +357,7 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	}
 	r.mover.recheck = m.work.recheck
 	r.inMoves, r.abort.moving = true, true
-	r.Router.Expect(m.work.name, nil) // until the janitor has checked the new map
+	r.Router.Expect(m.work.name, nil) // the metrics expect no replications until the janitor has checked the new map
 	r.mover.Begin(c, r.paused)
 	r.full = map[string]*nodes.FullNode{}
 	for _, name := range r.needed.Names {
