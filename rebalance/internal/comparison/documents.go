@@ -45,19 +45,22 @@ type documentCheck struct {
 	// stuck has the error of each node whose disk has made a reading time out. Its other copies
 	// aren't read, since each would take as long.
 	stuck *sync.Map
-	// metSlowDisk is nil unless the caller is willing to try again. It is set instead of stuck if a
-	// copy's changes haven't reached a disk that does persist those of other copies.
+	// metSlowDisk is nil unless the caller is willing to try again. It is set to true if a reading
+	// times out because a copy's changes haven't reached the disk, although that disk keeps
+	// persisting other copies. The node is then not added to the field stuck.
 	metSlowDisk *atomic.Bool
 }
 
 const (
 	// slowDiskTimeout is how long a copy may wait for its turn on a disk that keeps persisting
-	// other copies. It is only a backstop, for an engine of which one flusher has stopped.
+	// other copies. It is only a backstop, in case one of an engine's flusher threads has stopped
+	// while the others keep working.
 	slowDiskTimeout  = 30 * time.Minute
 	slowDiskInterval = time.Second
 )
 
-// examinePatiently is [documentCheck.examine], repeated for as long as a slow disk is in its way.
+// examinePatiently calls [documentCheck.examine], and repeats that for as long as a reading times
+// out because a disk is merely slow, up to [slowDiskTimeout].
 func (c documentCheck) examinePatiently(
 	ctx context.Context, vb uint16, chain vbmap.Chain, replicas []verify.Replica, before findings.Finding,
 ) *examination {
@@ -110,7 +113,7 @@ func (c *Comparer) verifyDocuments(
 			check := check
 			check.values = values || found[vb].Values
 			e := check.examinePatiently(ctx, vb, chains[vb], byVB[vb], found[vb])
-			if err := check.record(ctx, e); err != nil && ctx.Err() == nil { // the report is true all the same
+			if err := check.record(ctx, e); err != nil && ctx.Err() == nil { // the report is valid even if the finding isn't stored
 				c.Findings.Log.Warn("findings_not_stored", "bucket", doc.Name, "vb", vb, "err", err)
 			}
 			mu.Lock()
@@ -122,8 +125,9 @@ func (c *Comparer) verifyDocuments(
 	return group.Wait()
 }
 
-// clockSkew returns how far the clocks of the manager and a bucket's engines are apart, at least.
-// It skips engines that don't answer, whose copies can't be compared either.
+// clockSkew returns a lower bound for the largest difference between the clocks of the manager and
+// of a bucket's engines. It skips engines that don't answer, because their copies can't be compared
+// either.
 func (c *Comparer) clockSkew(ctx context.Context, doc store.BucketDoc) time.Duration {
 	offsets := make([]int64, len(doc.Servers)+1) // the last is the manager's
 	var reading task.Group

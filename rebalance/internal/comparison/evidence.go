@@ -34,15 +34,16 @@ func (e *examination) isUnreadable(node string) bool {
 	return wasRead && !isReadable
 }
 
-// readsAlone reports whether the active of a chain is read even if no replica can be compared with
-// it. Damage may be the very reason why it has none.
+// readsAlone reports whether the active of a chain has to be read even if no replica can be
+// compared with it. That is so if it has no replica, or was found unreadable before. Damage may be
+// the very reason why it has no replica, because none can be built from an unreadable active.
 func (c documentCheck) readsAlone(chain vbmap.Chain, before findings.Finding) bool {
 	isSuspect := len(chain.Members()) == 1 || before.IsUnreadable(chain.Active())
 	return isSuspect && c.Health.Node(chain.Active()).State == cluster.NodeUp
 }
 
-// examine compares replicas with the active of a chain. If a copy may be unreadable, it also reads
-// each by itself.
+// examine compares the given replicas with the active of a chain. If a comparison suggests that one
+// of its two copies is unreadable, examine also reads each of them separately, to find out which.
 func (c documentCheck) examine(
 	ctx context.Context, vb uint16, chain vbmap.Chain, replicas []verify.Replica, before findings.Finding,
 ) *examination {
@@ -53,8 +54,8 @@ func (c documentCheck) examine(
 		suspects = []string{chain.Active()}
 	}
 	for _, r := range replicas {
-		// It may be long since the replica caught up. If it has been emptied since, it would seem
-		// equal, and end the finding.
+		// The replica may have caught up long ago, so check that again. If it has been emptied
+		// since, the comparison would find no difference, and would end the finding by mistake.
 		if before.NeedsCheck() {
 			if err := c.requireCaughtUp(ctx, vb, r.Active, r.Node); err != nil {
 				e.pairs = append(e.pairs, comparedPair{Replica: r, err: err})
@@ -98,9 +99,12 @@ func (c documentCheck) examine(
 	return e
 }
 
-// lacking returns the documents that an unreadable copy lists, but its readable partner lacks. That
-// happens if an old engine has built one from the other. The reverse proves nothing, and neither
-// does an error, since the damage may affect the keys too.
+// lacking compares the keys of an active and a replica of which exactly one is unreadable. It
+// returns the documents that the unreadable copy lists, but the readable copy lacks. That happens
+// if an old engine has built the readable copy from the unreadable one.
+//
+// A key that only the readable copy lists proves nothing, and neither does an error, because the
+// damage may affect the keys too.
 func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Replica) verify.Result {
 	hasOneReadable := (e.isUnreadable(r.Active) && e.Readable[r.Node]) || (e.isUnreadable(r.Node) && e.Readable[r.Active])
 	if !hasOneReadable {
@@ -116,8 +120,8 @@ func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Rep
 	return keys
 }
 
-// addTo corrects a report that counts the compared replicas as equal. collections has the names of
-// the bucket's collections.
+// addTo adds the differences to a report, which so far counts all compared replicas as equal. The
+// argument collections has the names of the bucket's collections.
 func (e *examination) addTo(report *cluster.VerifyReport, collections map[uint32]string) {
 	addUnreadable := func(replica string, nodes []string) {
 		keep := e.before.With(e.chain, e.Evidence).Keep(e.chain)
@@ -176,9 +180,12 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 	})
 }
 
-// ReadCopy reads a copy in full, and records whether it is readable. If it isn't, the other copies
-// are read too, and it fails with [cluster.ErrCopiesInDoubt] if one of them is good, or may be. Any
-// other error means that the answer is unknown.
+// ReadCopy reads a copy in full, and records in the findings whether it is readable. It returns nil
+// if the copy is readable.
+//
+// If the copy is unreadable, the vbucket's other copies are read too. ReadCopy then fails with
+// [cluster.ErrCopiesInDoubt] if one of them is good, or may be, and returns nil if there is no
+// better copy. Any other error means that the answer is unknown.
 func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
 	isReadable, err := documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map)}.isReadable(ctx, node, vb)
 	if err != nil {
@@ -207,8 +214,8 @@ func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16)
 	return cmp.Or(err, requireAllRead(found[vb], report))
 }
 
-// requireAllRead fails if a report on one vbucket leaves open whether a copy that may be in sync is
-// readable.
+// requireAllRead takes the report on one vbucket, and fails if a copy that may be in sync couldn't
+// be checked. Such a copy may be readable, and so may be better than the unreadable one.
 func requireAllRead(f findings.Finding, report *cluster.VerifyReport) error {
 	for _, d := range report.Differences {
 		if d.Kind == cluster.NotCompared {

@@ -25,8 +25,9 @@ import (
 
 const (
 	// documentRounds is how many readings must agree on a fault. The first reading only serves to
-	// rule out most of the changes that were in flight, and doesn't wait for the replica. The other
-	// two are the proof.
+	// rule out most of the changes that were in flight, so the second follows without waiting for
+	// the replica. The second and the third reading are the proof, and the replica has to catch up
+	// between them.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
 	rereadInterval = 250 * time.Millisecond
@@ -131,7 +132,9 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 	return docs, done, nil
 }
 
-// noteStuck remembers a reading's error if it means that the node's disk is stuck.
+// noteStuck checks whether a reading's error means that the node's disk is stuck, or is too slow,
+// and reports that. If the disk is only slow, and the caller will try again, noteStuck sets
+// metSlowDisk. Otherwise it remembers the error, so that the node's other copies aren't read.
 func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
 	if c.metSlowDisk != nil && errors.Is(err, vbstream.ErrNotPersisted) && c.Health.IsPersisting(node) {
 		c.metSlowDisk.Store(true)
@@ -188,13 +191,16 @@ func (c documentCheck) compare(ctx context.Context, r verify.Replica) (verify.Re
 	return result, nil
 }
 
-// compareKeys is like compare, but also sees the documents that an engine can't read.
+// compareKeys is like compare, but only reads the keys. So it also sees the documents whose values
+// an engine can't read.
 func (c documentCheck) compareKeys(ctx context.Context, r verify.Replica) (verify.Result, error) {
 	c.onlyKeys = true
 	return c.compare(ctx, r)
 }
 
-// compareAll is like compare, but also notices if one copy skips documents that the other lacks.
+// compareAll is like compare, but also notices if one copy skips unreadable documents that the
+// other copy lacks altogether. Their streams of documents are then equal, so it compares their keys
+// too.
 func (c documentCheck) compareAll(ctx context.Context, r verify.Replica) (verify.Result, error) {
 	result, err := c.compare(ctx, r)
 	maySkip := c.skipsUnreadable(r.Active) || c.skipsUnreadable(r.Node)

@@ -31,7 +31,8 @@ func ParseCollections(vb uint16, stats map[string]string) (Collections, error) {
 	return collections, nil
 }
 
-// In leaves out the documents whose collections have been dropped or flushed.
+// In returns the documents that still belong to one of the given collections. It leaves out those
+// whose collection has been dropped, or has been flushed since they were written.
 func (d Documents) In(collections Collections) Documents {
 	isGone := func(doc Document) bool {
 		id, _, err := mcbp.SplitCollection([]byte(doc.Key))

@@ -47,11 +47,13 @@ type Documents struct {
 }
 
 // Compare compares two copies, document by document. While clients write, some differences arise
-// only because the copies are read at different moments. So if earlier is not nil, only
-// differences that it has seen too are returned. They are real if the replica has caught up since.
+// only because the copies are read at different moments. So the caller compares the copies again,
+// and passes the previous result in the argument earlier, which is nil the first time. Compare then
+// only returns the differences that both comparisons have seen. These are real, provided that the
+// replica has caught up in between.
 //
-// A tombstone that only one copy has is no difference. Each copy purges on its own schedule, and a
-// new copy may not know what was purged before it was built.
+// A tombstone that only one copy has doesn't count as a difference. Each copy purges tombstones on
+// its own schedule, and a new copy may not know what was purged before it was built.
 func Compare(active, replica Documents, expiries Expiries, earlier *Result) (result Result, err error) {
 	nextActive, stopActive := iter.Pull2(active.All)
 	defer stopActive()

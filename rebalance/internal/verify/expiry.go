@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 )
 
-// Each engine applies the maximum TTL to the documents that it receives, by its own clock, and also
-// when it builds a copy of old documents. So healthy copies can have different expiries.
+// Each engine applies the maximum TTL to the documents that it receives, and counts it from the
+// current time on its own clock. It does so even when it receives old documents, while it builds a
+// new copy. So the same document can have different expiries in healthy copies.
 
 // Expiries are the facts that may explain why a document has different expiries.
 type Expiries struct {
@@ -20,12 +21,14 @@ type Expiries struct {
 	Limits maxttl.Limits
 }
 
-// clockResolution allows for the fact that engines count in whole seconds: that can cost a second
-// in an expiry, and one in each of the two readings that Skew comes from.
+// clockResolution allows for the fact that engines count in whole seconds. Rounding can add one
+// second to the difference between two expiries. It can also hide two seconds of skew, because the
+// skew is measured by reading two clocks.
 const clockResolution = 3 * time.Second
 
-// maxStall is how many seconds too early a limit may be applied. After a stall, an engine serves
-// the requests that have waited before it advances its clock.
+// maxStall is by how many seconds an engine's clock may be behind when the engine applies a maximum
+// TTL, so that the document expires that much too early. After a stall, an engine serves the
+// requests that have been waiting before it advances its clock.
 const maxStall = 60
 
 // slack is how many seconds two engines' clocks may be apart.
@@ -33,7 +36,9 @@ func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Second
 
 func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
 
-// explain reports whether healthy copies can differ as in d.
+// explain reports whether a difference can occur between healthy copies. It must only concern the
+// expiry, and one of three things must hold: the two expiries are as close as the clocks are, both
+// have passed, or the earlier expiry is no earlier than the collection's maximum TTL would make it.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
 		return false

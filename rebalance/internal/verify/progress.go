@@ -77,8 +77,9 @@ type replica struct {
 	begun      bool
 	goal, high uint64
 	since      time.Time
-	// ahead is the replica's seqno from a poll in which it was ahead of its active. The cause may
-	// simply be that the active was queried first.
+	// ahead is the replica's seqno from a poll in which it was ahead of its active, or 0. The cause
+	// may simply be that the active was queried first. So the replica only counts as having another
+	// history if the active hasn't reached that seqno by the next poll.
 	ahead uint64
 }
 

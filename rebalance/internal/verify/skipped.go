@@ -2,8 +2,10 @@ package verify
 
 import "iter"
 
-// CheckKeys finds the documents that an engine has left out of a copy's stream. keys is as in
-// [MatchKeys], and earlier as in [Compare]: only what two readings agree on is real.
+// CheckKeys finds the documents that an engine has left out of a copy's stream, because it couldn't
+// read them. The argument docs is that stream, and the argument keys is a stream of only the keys
+// of the same copy. The argument earlier is as in [Compare]: a document only counts as skipped if
+// two readings agree.
 func CheckKeys(docs, keys Documents, earlier *Result) (Result, error) {
 	found, read := newTally(earlier), 0
 	err := MatchKeys(docs.All, keys.All, docs.End, func(key Document, isSkipped bool) {
@@ -16,7 +18,8 @@ func CheckKeys(docs, keys Documents, earlier *Result) (Result, error) {
 	return found.result(read), err
 }
 
-// Keys reduces a stream of keys to what every such stream has: those from disk lack the metadata.
+// Keys reduces each entry of a stream of keys to its key, its seqno, and whether it is a deletion.
+// The other metadata can't be compared, because entries that the engine reads from disk lack it.
 func (d Documents) Keys() Documents {
 	return Documents{End: d.End, All: func(yield func(Document, error) bool) {
 		for doc, err := range d.All {
@@ -27,12 +30,13 @@ func (d Documents) Keys() Documents {
 	}}
 }
 
-// MatchKeys calls each for every entry of keys, and says whether docs lacks it although its seqno
-// is at most end. Both are streams of the same copy, but the engine reads no values for keys, and
-// so has no reason to leave any out.
+// MatchKeys compares two streams of the same copy: one of its documents, and one of only its keys.
+// The engine reads no values for the second stream, so it has no reason to leave a key out.
+// MatchKeys calls the function each for every key. It reports the key as skipped if the stream of
+// documents lacks that version, although its seqno is at most the argument end.
 //
-// docs is started first, so that a version which is replaced meanwhile is rarely missing from docs
-// alone.
+// The stream of documents is started first. That makes it rare for a version that is replaced
+// meanwhile to be missing from only that stream.
 func MatchKeys(docs, keys iter.Seq2[Document, error], end uint64, each func(key Document, isSkipped bool)) error {
 	next, stop := iter.Pull2(docs)
 	defer stop()

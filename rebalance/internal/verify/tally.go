@@ -12,8 +12,9 @@ import (
 // may resolve it. To bound memory, it keeps a few bytes for each, and details only for a sample.
 
 const (
-	// maxOpen limits how many documents may differ, or be waiting for their counterpart in the
-	// other copy. It applies to each kind, so that one kind can't hide another.
+	// maxOpen limits how many differences a comparison remembers. That includes documents whose
+	// counterpart in the other copy has yet to be read. The limit applies to each [kind] of
+	// difference separately, so that many differences of one kind can't hide those of another.
 	maxOpen = 200_000
 	// maxSample limits [Result].Sample.
 	maxSample = 1000
@@ -25,18 +26,22 @@ type Result struct {
 	Read int
 	// Differing is the number of documents that differ.
 	Differing int
-	// ActiveLacks and ReplicaLacks count those of them whose latest version that copy lacks.
+	// ActiveLacks counts the differing documents whose latest version is missing from the active.
+	// ReplicaLacks counts the same for the replica.
 	ActiveLacks, ReplicaLacks int
-	// Truncated means that there may be more, even if Differing is 0.
+	// Truncated means that there were too many differences to remember. More documents may then
+	// differ than Differing says, even if Differing is 0.
 	Truncated bool
 	// Sample has some of the differences, sorted by seqno. Under heavy writes, it may have none.
 	Sample []Difference
 
-	// ActiveExpiresFirst and ReplicaExpiresFirst say which copies have the earlier expiry of some
-	// document, and OtherFields whether anything else differs. If the result is truncated, they
-	// also cover the differences that were only seen once.
+	// ActiveExpiresFirst means that some document expires earlier in the active than in the
+	// replica, and ReplicaExpiresFirst means the opposite. OtherFields means that some document
+	// differs in more than its expiry. If the result is truncated, these three fields also cover
+	// the differences that were only seen once.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
-	// ActiveExpiry and ReplicaExpiry are the first of those earlier expiries, in Unix time, or 0.
+	// ActiveExpiry is the first Unix time at which a document expires earlier in the active than in
+	// the replica, or 0 if there is none. ReplicaExpiry is the same for the replica.
 	ActiveExpiry, ReplicaExpiry int64
 
 	// open has the differences by the hash of their key, and overflow sums up those that didn't
@@ -62,14 +67,15 @@ const (
 	kinds
 )
 
-// mark is the outline of a [Difference].
+// mark is the little that a comparison remembers of each [Difference].
 type mark struct {
 	seqno uint64
-	// expiry is the earlier of the two, or 0 if other fields differ.
+	// expiry is the earlier of the two copies' expiries, or 0 if other fields differ too.
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
-	// lacking is the copy that doesn't have seqno, if any.
+	// lacking is the copy that doesn't have the version with this seqno, or 0 if both copies have
+	// it.
 	lacking side
 }
 
@@ -144,9 +150,10 @@ func (t *tally) add(m mark, d Difference) {
 	}
 }
 
-// isSuspect reports whether a difference is one that the earlier comparison saw. An older version
-// of that document counts too: it may lead to the same difference, or be all that is left of it
-// after a purge.
+// isSuspect reports whether a difference has to be remembered. In the first comparison, every
+// difference does. In a later one, the earlier comparison must have seen the same difference. A
+// difference in an older version of that document counts too: the later version may still follow in
+// the stream, or it may be a tombstone that has been purged since.
 func (t *tally) isSuspect(hash uint64, m mark) bool {
 	if t.earlier == nil {
 		return true
