@@ -110,7 +110,7 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
 	case workercmd.Ahead:
 		// A worker ignores the second command. Starting it early only saves a round trip to a
-		// remote agent, and this worker is in the caller's process.
+		// remote agent, and this worker runs in the same program as its caller.
 		return p.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:
 		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))

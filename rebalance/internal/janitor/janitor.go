@@ -437,9 +437,9 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
+	// This catches up on the raises of the maximum TTL so far. Later raises reach the new
+	// servers like all others.
 	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil {
-		// This catches up on the raises of the maximum TTL so far. Later raises reach the new
-		// servers like all others.
 		return err
 	}
 	return j.Workers.Start(ctx, bucket, servers)

@@ -50,9 +50,9 @@ func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, v
 		return err
 	}
 	p := j.Parts
+	// Commands to workers are checked by the guard on their way. This request isn't one, so it
+	// has to be checked here.
 	if err := p.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil {
-		// Commands to workers are checked by the guard on their way. This request isn't one, so it
-		// has to be checked here.
 		return err
 	}
 	saved, err := saver{p}.send(ctx, node, workercmd.Save{Bucket: doc.Name, Prune: tails})

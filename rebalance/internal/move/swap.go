@@ -90,9 +90,9 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
+	// Smaller batches aren't timed. They count as nearly done from the start, so their time
+	// would say nothing.
 	if b != nil && size >= swapBatch {
-		// Smaller batches aren't timed. They count as nearly done from the start, so their time
-		// would say nothing.
 		b.size, b.began = size, now
 	}
 }

@@ -96,9 +96,9 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	survivors := v.chain.Members()
 	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || (c.RiskDurable && c.Lacks.InSync)
+	// The survivors only count as incomplete once all of them have answered. A silent survivor may
+	// have everything, so the vbucket is then held below for lack of an answer.
 	if !accepted && len(survivors) > 0 && len(v.silentNodes(survivors)) == 0 && !c.isServing() {
-		// This is only certain once all survivors have answered. A silent survivor may have
-		// everything, so the vbucket is then held below for lack of an answer.
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
 	if len(c.Unfenced) > 0 || len(v.silentNodes(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
