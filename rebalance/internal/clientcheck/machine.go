@@ -96,6 +96,9 @@ func (m machine) due(isUp map[Port]bool, now time.Time) (ports []Port) {
 		h := m[port]
 		hasReturned := isUp[port] && !h.isUp // try at once, because the restart may have cured a problem
 		h.isUp, h.hasWorked = isUp[port], h.hasWorked && !hasReturned
+		if hasReturned && h.failures < maxFailures { // the engine may have been dead already when those attempts failed
+			h.failures = 0
+		}
 		if h.isUp && !h.isRunning && (hasReturned || !now.Before(h.next)) {
 			h.isRunning = true
 			ports = append(ports, port)

@@ -83,6 +83,16 @@ func TestANodeThatIsDownIsNotTriedUntilItReturns(t *testing.T) {
 	assert.Empty(t, w.machine)
 }
 
+// An engine in a crash loop may die between the health check that finds it up and the attempt.
+func TestFailuresJustBeforeCrashesDoNotAddUp(t *testing.T) {
+	w := newWatched(enginePort)
+	for range 2 * maxFailures {
+		w.attempt(refused)
+		assert.Zero(t, w.report(w.now))
+		w.due(map[Port]bool{w.port: false}, w.now)
+	}
+}
+
 func TestAnExpiryIsAnnouncedTwoWeeksAhead(t *testing.T) {
 	w := newWatched(enginePort)
 	w.attempt(result{first: certificate{"issuer", w.now.Add(15 * 24 * time.Hour), "f"}})
