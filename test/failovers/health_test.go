@@ -87,6 +87,42 @@ func TestAnEngineThatKeepsCrashingIsFailedOver(t *testing.T) {
 	})
 }
 
+// The manager never finds a connection refused. It only finds that the engine is loading its bucket
+// again, which would usually give the engine two minutes.
+func TestAnEngineThatRestartsAtOnceAfterEachCrashIsFailedOver(t *testing.T) {
+	inWatchedCluster(t, 0, func(c watchedCluster) {
+		warmUp := fault.SlowDisk{For: 200 * time.Millisecond, Kinds: []kvnode.DiskKind{kvnode.DiskRead}}
+		_, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n2"}, Do: warmUp})
+		require.NoError(c, err)
+		for began := time.Now(); !c.isFailedOver("n2"); actortest.Elapse(3 * time.Second) {
+			require.Less(c, time.Since(began), 30*time.Second)
+			c.Engine("n2").Kill()
+			require.NoError(c, c.Engine("n2").Restart())
+		}
+		require.NoError(c, c.CheckWrites(c.Context()))
+	})
+}
+
+func TestACrashLoopWhoseFailoverIsRefusedIsOneIncident(t *testing.T) {
+	long.Only(t)
+	inWatchedCluster(t, 0, func(c watchedCluster) {
+		_, err := c.manager.StartMaintenance(c.Context(), time.Hour, "")
+		require.NoError(c, err)
+		crash := func() {
+			c.crash(time.Second)
+			_, _ = c.manager.Janitor(c.Context()) // it loads the bucket, and may fail because of the warm-up
+			actortest.Elapse(5 * time.Second)
+		}
+		for range 10 {
+			crash()
+		}
+		require.Len(c, c.status().Incidents, 1)
+		assert.NotEmpty(c, c.status().Incidents[0].ToDo)
+		actortest.Elapse(time.Minute)
+		assert.Empty(c, c.status().Incidents[0].ToDo)
+	})
+}
+
 func TestOtherShortOutagesCauseNoFailover(t *testing.T) {
 	long.Only(t)
 	for name, outages := range map[string]func(c watchedCluster){
@@ -176,7 +212,24 @@ func TestANodeThatPersistsNothingIsFailedOverAfterTheDiskPeriod(t *testing.T) {
 		require.False(c, c.isFailedOver("n2"))
 		actortest.Elapse(30 * time.Second)
 		require.True(c, c.isFailedOver("n2"))
+		assert.Contains(c, c.status().Incidents[0].Steps[0].Text, "has written none of its latest changes to disk")
 		require.NoError(c, c.CheckWrites(c.Context()))
+	})
+}
+
+// The manager doesn't poll a node that is failed over, so no poll shows that the restart has helped.
+func TestARestartEndsTheProblemOfAStoppedFlusher(t *testing.T) {
+	long.Only(t)
+	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+		stopped := c.stopFlusher()
+		actortest.Elapse(70 * time.Second)
+		require.Equal(c, rebalance.NodeNotPersisting, c.status().Nodes[2].Problem)
+		_, err := c.manager.Failover(c.Context(), rebalance.FailoverRequest{Nodes: []string{"n2"}})
+		require.NoError(c, err)
+		c.crash(0)
+		stopped.Remove()
+		actortest.Elapse(time.Second)
+		assert.Empty(c, c.status().Nodes[2].Problem)
 	})
 }
 

@@ -24,7 +24,7 @@ func count(n int, noun string) string {
 // describeOutage describes how a node went down, and who observed it.
 func describeOutage(n node) string {
 	switch {
-	case n.hasBadDisk() && n.Machine.Unwritable+n.Refuses != "":
+	case n.hasBadDisk() && (n.Machine.Unwritable+n.Refuses != "" || n.Problem == cluster.NodeNotPersisting):
 		return fmt.Sprintf("the disk of %s counts as failed: %s", n.Name, n.Reason)
 	case n.BadDisk:
 		return fmt.Sprintf("the disk of %s counts as failed. Its engine reports: %s", n.Name, strings.Trim(n.Full+"; "+n.Unreadable, "; "))
@@ -124,6 +124,9 @@ func (f *facts) refusalOver() string {
 		return ""
 	}
 	nodes := f.Incidents[last].Nodes
+	// A node in a crash loop hasn't come back for good. If each of its crashes began a new incident,
+	// those would soon displace all others.
+	back := f.names(func(n node) bool { return n.up() && !n.isInCrashLoop() })
 	switch members := lists.Intersect(nodes, f.names(func(node) bool { return true })); {
 	case f.Settings.Mode != cluster.AutoFailoverOn:
 		return "automatic failover was turned off"
@@ -131,7 +134,7 @@ func (f *facts) refusalOver() string {
 		return "no bucket waits for " + advice.And(nodes) + " any more"
 	case len(members) == 0:
 		return "an operator has failed over " + advice.And(nodes)
-	case len(lists.Exclude(members, f.names(node.up)...)) == 0:
+	case len(lists.Exclude(members, back...)) == 0:
 		return advice.And(members) + " came back"
 	}
 	return ""

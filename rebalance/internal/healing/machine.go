@@ -31,7 +31,7 @@ const (
 	// restartTime is how long an engine is given to restart. An engine that is warming up or was
 	// shut down cleanly is likely to be back soon, so it isn't failed over before it has been down
 	// for this long. That only applies with automatic add-back, where the After setting is usually
-	// short.
+	// short. A warm-up in a crash loop gets no extra time.
 	//
 	// It is also the length of the restart window that follows a stored stop.
 	restartTime = 2 * time.Minute
@@ -185,7 +185,9 @@ func (m *machine) follow(f *facts) {
 // be failed over.
 func (m *machine) deadline(name string) time.Time {
 	after := m.last.Settings.After.Duration()
-	if n := m.last.member(name); m.last.Settings.AddBackAfter > 0 && (n.Starting() || n.WasShutDown || n.InRestartWindow) {
+	n := m.last.member(name)
+	isBackSoon := (n.Starting() && !n.isInCrashLoop()) || n.WasShutDown || n.InRestartWindow
+	if m.last.Settings.AddBackAfter > 0 && isBackSoon {
 		after = max(after, restartTime)
 	}
 	return m.since[name].Add(after)

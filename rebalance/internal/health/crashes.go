@@ -9,8 +9,10 @@ import (
 // after each start is never down for that long, so it would never be failed over. This file
 // recognises such a crash loop, so that the wait can count from the first crash.
 //
-// Only the exit of the engine's process counts as a crash. It shows as a refused connection. An
-// unreliable network doesn't look like that, because it makes connections time out instead.
+// Only the exit of the engine's process counts as a crash. It usually shows as a refused connection.
+// If the engine restarts too quickly for that, the next connection finds that the engine has to load
+// its buckets again. An unreliable network has neither effect: it only makes connections time out or
+// break.
 
 const (
 	// loopCrashes is the number of early crashes in a row that make a crash loop.
@@ -74,4 +76,32 @@ func (l *crashLoop) since(now time.Time) time.Time {
 func (l *crashLoop) describe() string {
 	return fmt.Sprintf("its engine has crashed %d times since %s, each time within a minute of its start; its log says why",
 		l.count, formatTime(l.first))
+}
+
+// restartDetector recognises a restart of an engine during which no connection was refused.
+type restartDetector struct {
+	// unready is the result of the latest check of the buckets. It maps each bucket that the engine
+	// didn't serve to whether the engine was loading it. isKnown is false before the first check.
+	unready map[string]bool
+	isKnown bool
+	// hasReconnected means that a connection has ended since that check, and that the next
+	// connection was accepted without any refusal.
+	hasReconnected bool
+}
+
+// observe takes in a check of the buckets, and reports whether that check shows such a restart.
+// While an engine runs, a bucket only goes from missing to loading to served. So a step back means
+// that the engine has restarted.
+func (d *restartDetector) observe(unready map[string]bool) (hasRestarted bool) {
+	before := *d
+	*d = restartDetector{unready: unready, isKnown: true}
+	if !before.isKnown || !before.hasReconnected {
+		return false
+	}
+	for bucket, isLoading := range unready {
+		if wasLoading, wasUnready := before.unready[bucket]; !wasUnready || (wasLoading && !isLoading) {
+			return true
+		}
+	}
+	return false
 }

@@ -42,3 +42,32 @@ func TestWhatCountsAsACrashLoop(t *testing.T) {
 		assert.Equal(t, want, loop.since(at(len(history)-1)), history)
 	}
 }
+
+func TestWhatShowsARestartThatRefusedNoConnection(t *testing.T) {
+	const loading, missing = true, false
+	type buckets = map[string]bool
+	for name, test := range map[string]struct {
+		before, after buckets
+		isRestart     bool
+	}{
+		"only the connection has broken":   {nil, nil, false},
+		"it has broken during the warm-up": {buckets{"b": loading}, buckets{"b": loading}, false},
+		"the warm-up has begun meanwhile":  {buckets{"b": missing}, buckets{"b": loading}, false},
+		"the bucket is still missing":      {buckets{"b": missing}, buckets{"b": missing}, false},
+		"the bucket is gone":               {nil, buckets{"b": missing}, true},
+		"it is being loaded again":         {nil, buckets{"b": loading}, true},
+		"it has gone during the warm-up":   {buckets{"b": loading}, buckets{"b": missing}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newClinic()
+			for range loopCrashes + 1 {
+				c.unready = test.before
+				c.pass(5*time.Second, c.answers)
+				c.handleDisconnect("n1", c.now)
+				c.unready = test.after
+				c.pass(time.Second, c.answers)
+			}
+			assert.Equal(t, test.isRestart, !c.nodes["n1"].CrashingSince.IsZero())
+		})
+	}
+}

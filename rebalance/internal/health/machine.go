@@ -77,6 +77,7 @@ type node struct {
 	buckets  bucketCheck
 	outages  outages
 	crashes  crashLoop
+	restarts restartDetector
 	// stopped is when the engine last exited cleanly, as far as its agent knows.
 	stopped time.Time
 	// shown is the last published state.
@@ -258,6 +259,10 @@ func (m *machine) handleOpened(name, version string, now time.Time) []effect {
 	if n.State == cluster.NodeUp { // a new connection is the only sign of a quick restart
 		n.interrupted = n.heard
 	}
+	if n.Machine.Stop.ID != "" { // the engine was about to be stopped, and may have restarted already
+		n.crashes.handleExit(true, now)
+	}
+	n.restarts.hasReconnected = !n.crashes.isStopped
 	n.crashes.handleStart(now)
 	n.connected, n.withoutTraffic = true, ""
 	n.since = now
@@ -338,6 +343,10 @@ func (m *machine) handleInspection(name string, found map[string]bool, usage map
 	}
 	if err != nil {
 		return m.updateState(n, now)
+	}
+	if n.restarts.observe(found) {
+		n.crashes.handleExit(n.stopped.After(n.crashes.started), n.since)
+		n.crashes.handleStart(n.since)
 	}
 	n.buckets.unloadable = Trouble{}
 	was := n.buckets.unready

@@ -159,12 +159,15 @@ func (m *Monitor) IsPersisting(node string) bool {
 	return time.Since(m.backlogs[node].advanced()) < stallTimeout
 }
 
-// stalled returns [Node].Stalled.
-func (m *Monitor) stalled(node string, now time.Time) time.Duration {
+// stalled returns [Node].Stalled. The argument connected is when the current connection to the node
+// was opened. Earlier polls prove nothing, because the engine may have restarted since.
+func (m *Monitor) stalled(node string, connected, now time.Time) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.backlogs[node].dropOutdated(now)
-	if stalled := m.backlogs[node].stalled(); stalled >= stallTimeout {
+	current := maps.Clone(m.backlogs[node])
+	maps.DeleteFunc(current, func(_ string, b *backlog) bool { return b.polled.Before(connected) })
+	if stalled := current.stalled(); stalled >= stallTimeout {
 		return stalled
 	}
 	return 0
