@@ -71,3 +71,14 @@ func TestWhatShowsARestartThatRefusedNoConnection(t *testing.T) {
 		})
 	}
 }
+
+func TestACrashSoonAfterTheStartIsLookedIntoAtOnce(t *testing.T) {
+	c := newClinic()
+	c.pass(3*tickTime, c.answers)
+	c.handleDisconnect("n1", c.now)
+	assert.Equal(t, []effect{ask{"n1"}}, c.ask(c.now))
+
+	c.take(c.handleOpened("n1", "8.0.1", c.now))
+	c.handleDisconnect("n1", c.now)
+	assert.Empty(t, c.ask(c.now), "a node that drops every connection must not be flooded")
+}

@@ -286,7 +286,9 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 }
 
 // handleDisconnect handles the end of a connection. Only the next attempt to connect reveals the
-// cause. That attempt starts at once, unless the connection was very short-lived.
+// cause. That attempt starts at once, unless the connection was very short-lived. Any delay has to
+// be short too: an engine that has crashed may soon be back and repaired, and its crash would then go
+// unnoticed.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -295,8 +297,8 @@ func (m *machine) handleDisconnect(name string, now time.Time) {
 	n.connected = false
 	n.asking = false
 	n.next = now
-	if now.Sub(n.since) < m.interval {
-		n.next = now.Add(m.interval)
+	if earliest := n.since.Add(minBackoff); now.Before(earliest) {
+		n.next = earliest
 	}
 }
 
