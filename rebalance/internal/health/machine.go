@@ -264,7 +264,7 @@ func (m *machine) handleOpened(name, version string, now time.Time) []effect {
 	}
 	n.restarts.hasReconnected = !n.crashes.isStopped
 	n.crashes.handleStart(now)
-	n.connected, n.withoutTraffic = true, ""
+	n.connected, n.withoutTraffic, n.Stalled = true, "", 0
 	n.since = now
 	n.Version = version
 	n.failure, n.failures = Trouble{}, 0

@@ -272,7 +272,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
 		}
 		if n := p.machine.nodes[m.name]; n != nil {
-			n.Refuses, n.Stalled = p.refusal(m.name), p.stalled(m.name, n.since, now)
+			n.Refuses, n.Stalled = p.refusal(m.name), p.stalled(n, m.usage, now)
 			if p.Lookups != nil {
 				n.lookups = p.Lookups(c.Ctx(), m.name)
 			}

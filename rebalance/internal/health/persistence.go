@@ -3,6 +3,7 @@ package health
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -159,18 +160,42 @@ func (m *Monitor) IsPersisting(node string) bool {
 	return time.Since(m.backlogs[node].advanced()) < stallTimeout
 }
 
-// stalled returns [Node].Stalled. The argument connected is when the current connection to the node
-// was opened. Earlier polls prove nothing, because the engine may have restarted since.
-func (m *Monitor) stalled(node string, connected, now time.Time) time.Duration {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.backlogs[node].dropOutdated(now)
-	current := maps.Clone(m.backlogs[node])
-	maps.DeleteFunc(current, func(_ string, b *backlog) bool { return b.polled.Before(connected) })
-	if stalled := current.stalled(); stalled >= stallTimeout {
+// stalled returns the new value of [Node].Stalled. The argument usage is from the latest check of
+// the node's buckets, and is nil if that check didn't ask for it.
+//
+// A node that has been failed over isn't polled any more. It keeps its problem until its engine has
+// restarted, or has written its changes. Otherwise the node would look healthy and be added back,
+// and its return would wait for its disk.
+func (m *Monitor) stalled(n *node, usage map[string]Usage, now time.Time) time.Duration {
+	switch stalled, isPolled := m.stalledInPolls(n, now); {
+	case stalled >= stallTimeout:
 		return stalled
+	case !isPolled && n.Stalled > 0 && m.mayHaveUnwritten(n.Name, usage):
+		return n.Stalled
 	}
 	return 0
+}
+
+// stalledInPolls returns [backlogs.stalled] for a node, and whether the node has been polled lately.
+// It ignores polls from before the current connection, because the engine may have restarted since.
+func (m *Monitor) stalledInPolls(n *node, now time.Time) (stalled time.Duration, isPolled bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.backlogs[n.Name].dropOutdated(now)
+	current := maps.Clone(m.backlogs[n.Name])
+	maps.DeleteFunc(current, func(_ string, b *backlog) bool { return b.polled.Before(n.since) })
+	return current.stalled(), len(current) > 0
+}
+
+// mayHaveUnwritten reports whether a node's usage fails to show that all its changes are on disk.
+func (m *Monitor) mayHaveUnwritten(node string, usage map[string]Usage) bool {
+	for _, u := range usage {
+		if u.Disk.Unwritten > 0 {
+			return true
+		}
+	}
+	isMissing := func(bucket string) bool { _, isReported := usage[bucket]; return !isReported }
+	return usage == nil || (m.Former != nil && slices.ContainsFunc(m.Former(node), isMissing))
 }
 
 // WhyUnpersisted returns a warning if the oldest unpersisted change of a bucket is too old, or "".

@@ -120,6 +120,8 @@ type Disk struct {
 	FailedReads uint64 `json:",omitempty"`
 	// PendingWrite and PendingRead are how long the oldest unfinished operations have taken so far.
 	PendingWrite, PendingRead time.Duration `json:",omitempty"`
+	// Unwritten counts the changes that wait for the disk. Agents before 1.3 don't report it.
+	Unwritten uint64 `json:",omitempty"`
 	// Error is why writes to the disk currently fail. Only embedded nodes report it.
 	Error string
 }
@@ -231,6 +233,7 @@ func (s statistics) usage() (u Usage, err error) {
 	// for a whole file.
 	failed := number("ep_data_write_failed")
 	u.Disk.Failures, u.Disk.FailedReads = failed-min(failed, number("ep_compaction_failed")), number("ep_data_read_failed")
+	u.Disk.Unwritten = number("ep_queue_size")
 	u.Disk.PendingWrite = time.Duration(number("ep_pending_disk_write_max_time")) * time.Microsecond
 	u.Disk.PendingRead = time.Duration(number("ep_pending_disk_read_max_time")) * time.Microsecond
 	u.Disk.Reusable = max(u.Disk.Used, u.Disk.Data) - u.Disk.Data
