@@ -173,6 +173,21 @@ func TestTheStatusDoesNotAdviseWaitingForAFailoverThatNeverComes(t *testing.T) {
 	})
 }
 
+// Whenever n2 is down too, the manager lacks a majority, and the timer for n1 starts again.
+func TestTheStatusDoesNotAdviseWaitingWhileAnotherNodeKeepsCrashing(t *testing.T) {
+	long.Only(t)
+	inWatchedCluster(t, 0, func(c watchedCluster) {
+		for range 4 {
+			c.crash(3 * time.Second)
+		}
+		actortest.Elapse(5 * time.Second)
+		c.Engine("n1").Kill()
+		actortest.Elapse(2 * time.Second)
+		require.Equal(c, rebalance.NodeUp, c.status().Nodes[2].State)
+		assert.NotContains(c, c.status().Advice[0].Text, "wait")
+	})
+}
+
 // stopFlusher makes the disk of n2 take no writes, without any error, and then writes to all nodes.
 func (c watchedCluster) stopFlusher() *fault.Fault {
 	stopped, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n2"}, Do: fault.SlowDisk{}})
@@ -207,17 +222,27 @@ func TestANodeThatPersistsNothingIsNotHealthy(t *testing.T) {
 func TestANodeThatPersistsNothingIsFailedOverAfterTheDiskPeriod(t *testing.T) {
 	long.Only(t)
 	inWatchedCluster(t, 120, func(c watchedCluster) {
-		defer c.stopFlusher().Remove()
+		stopped := c.stopFlusher()
 		actortest.Elapse(115 * time.Second)
 		require.False(c, c.isFailedOver("n2"))
 		actortest.Elapse(30 * time.Second)
 		require.True(c, c.isFailedOver("n2"))
 		assert.Contains(c, c.status().Incidents[0].Steps[0].Text, "has written none of its latest changes to disk")
 		require.NoError(c, c.CheckWrites(c.Context()))
+
+		actortest.Elapse(2 * time.Minute) // a return would hang, and would hold up the rebuild
+		assert.True(c, c.isFailedOver("n2"))
+		assert.Equal(c, rebalance.NodeNotPersisting, c.status().Nodes[2].Problem)
+
+		stopped.Remove()
+		actortest.Elapse(time.Minute)
+		assert.False(c, c.isFailedOver("n2"))
+		assert.Empty(c, c.unmet())
 	})
 }
 
-// The manager doesn't poll a node that is failed over, so no poll shows that the restart has helped.
+// The manager doesn't poll a node that is failed over, so no poll shows that the restart has
+// helped.
 func TestARestartEndsTheProblemOfAStoppedFlusher(t *testing.T) {
 	long.Only(t)
 	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {

@@ -27,11 +27,22 @@ func TrafficDisabled() Advice {
 	return Advice{"Unless somebody has disabled traffic on purpose, let the janitor enable it again", command("janitor")}
 }
 
+// NotPersistingHalfFailedOver comes before [NotPersisting] or [NotPersistingOnlyCopies] if the node
+// has been failed over in only some of its buckets. Their commands would be refused for such a
+// node.
+func NotPersistingHalfFailedOver(node string) Advice {
+	return Advice{
+		"Some buckets still depend on " + node + ", and its latest changes are only in memory, so don't restart its engine yet. " +
+			"First add the node back, so that its vbuckets can be moved",
+		command("add-back", node),
+	}
+}
+
 // NotPersisting is for an engine that has stopped writing to disk, if other nodes have replicas.
 func NotPersisting(node string) Advice {
 	return Advice{
 		"The latest changes on " + node + " are only in memory, so don't restart its engine yet. First hand its vbuckets over; " +
-			"then restart the engine, add the node back and rebalance",
+			"then restart the engine, add the node back and rebalance. Until that rebalance, durable writes may fail",
 		command("failover --graceful", node),
 	}
 }

@@ -77,6 +77,10 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 		err = damage
 	case n.State != cluster.NodeUp, n.isStopping():
 		err = nil
+	case n.Problem == cluster.NodeNotPersisting && d.State != cluster.FailingOver && len(catalog.InChains(d.Buckets, []string{p.Node})) > 0:
+		// The buckets that wait for the node have changes that a restart would lose, so an operator
+		// has to move their vbuckets first.
+		r.Manual, err = true, errors.New(n.Reason)
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))
 	case err == nil:

@@ -124,8 +124,8 @@ func (f *facts) refusalOver() string {
 		return ""
 	}
 	nodes := f.Incidents[last].Nodes
-	// A node in a crash loop hasn't come back for good. If each of its crashes began a new incident,
-	// those would soon displace all others.
+	// A node in a crash loop hasn't come back for good. If each of its crashes began a new
+	// incident, those would soon displace all others.
 	back := f.names(func(n node) bool { return n.up() && !n.isInCrashLoop() })
 	switch members := lists.Intersect(nodes, f.names(func(node) bool { return true })); {
 	case f.Settings.Mode != cluster.AutoFailoverOn:

@@ -9,10 +9,10 @@ import (
 // after each start is never down for that long, so it would never be failed over. This file
 // recognises such a crash loop, so that the wait can count from the first crash.
 //
-// Only the exit of the engine's process counts as a crash. It usually shows as a refused connection.
-// If the engine restarts too quickly for that, the next connection finds that the engine has to load
-// its buckets again. An unreliable network has neither effect: it only makes connections time out or
-// break.
+// Only the exit of the engine's process counts as a crash. It usually shows as a refused
+// connection. If the engine restarts too quickly for that, the next connection finds that the
+// engine has to load its buckets again. An unreliable network has neither effect: it only makes
+// connections time out or break.
 
 const (
 	// loopCrashes is the number of early crashes in a row that make a crash loop.

@@ -287,8 +287,8 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 
 // handleDisconnect handles the end of a connection. Only the next attempt to connect reveals the
 // cause. That attempt starts at once, unless the connection was very short-lived. Any delay has to
-// be short too: an engine that has crashed may soon be back and repaired, and its crash would then go
-// unnoticed.
+// be short too: an engine that has crashed may soon be back and repaired, and its crash would then
+// go unnoticed.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {

@@ -176,8 +176,9 @@ func (m *Monitor) stalled(n *node, usage map[string]Usage, now time.Time) time.D
 	return 0
 }
 
-// stalledInPolls returns [backlogs.stalled] for a node, and whether the node has been polled lately.
-// It ignores polls from before the current connection, because the engine may have restarted since.
+// stalledInPolls returns [backlogs.stalled] for a node, and whether the node has been polled
+// lately. It ignores polls from before the current connection, because the engine may have
+// restarted since.
 func (m *Monitor) stalledInPolls(n *node, now time.Time) (stalled time.Duration, isPolled bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -108,7 +108,12 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
 	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
 		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
-		if !slices.ContainsFunc(down, func(node string) bool { return evadesFailover(healthOf(node), auto.After.Duration()) }) {
+		// Each crash of another node may cost the majority, or a copy that the failover needs.
+		interferes := func(m cluster.Member) bool {
+			return m.Membership == cluster.Active && !slices.Contains(down, m.Name) && !healthOf(m.Name).CrashingSince.IsZero()
+		}
+		evades := func(node string) bool { return evadesFailover(healthOf(node), auto.After.Duration()) }
+		if !slices.ContainsFunc(down, evades) && !slices.ContainsFunc(status.Members, interferes) {
 			status.Advice[i] = cluster.Remedy(advice.NodesDownWatched(down))
 		}
 	}

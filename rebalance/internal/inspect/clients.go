@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -97,6 +98,13 @@ func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures
 	for _, n := range status.Nodes {
 		if n.Problem != cluster.NodeNotPersisting {
 			continue
+		}
+		isFailedOver := slices.ContainsFunc(status.Members, func(m cluster.Member) bool {
+			return m.Name == n.Node && m.Membership == cluster.FailedOver
+		})
+		returnsByItself := slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return r.Node == n.Node && !r.Manual })
+		if isFailedOver && !returnsByItself && status.State != cluster.FailingOver && len(catalog.InChains(docs, []string{n.Node})) > 0 {
+			cures = append(cures, cluster.Remedy(advice.NotPersistingHalfFailedOver(n.Node)))
 		}
 		hasOnlyCopy := func(doc store.BucketDoc) bool {
 			return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return slices.Equal(c.Members(), []string{n.Node}) })
