@@ -30,6 +30,9 @@ const (
 	// countedAfter is how long after a fault the unusable vbuckets are counted. It takes 5 s to be
 	// sure that a node is frozen.
 	countedAfter = 8 * time.Second
+	// noticeTime is how long a node may still count as down after its fault has ended: it has to
+	// start, and be asked.
+	noticeTime = 5 * time.Second
 	// settleTime is how long the janitor may need to react to a fault or a command.
 	settleTime = 20 * time.Second
 )
@@ -248,9 +251,10 @@ func (w *world) probe() (checkHarmless func(command string)) {
 			})
 		})
 		// A node with a bad disk can't be added back. So its failover has to be finished, and the
-		// advice says what that costs.
+		// advice says what that costs. The same goes for taking out a node that persists nothing.
 		badDisk := func(n rebalance.NodeStatus) bool {
-			return command == "shearpin failover "+n.Node && n.Problem == cluster.NodeFull
+			return (command == "shearpin failover "+n.Node && n.Problem == cluster.NodeFull) ||
+				(command == "shearpin failover --graceful "+n.Node && n.Problem == cluster.NodeNotPersisting)
 		}
 		warns := func(r rebalance.Remedy) bool {
 			return r.Command == command && strings.Contains(r.Text, "durable writes may fail")
@@ -295,6 +299,9 @@ func (w *world) auditor() func(rebalance.Event) {
 		case rebalance.FailoverEnded:
 			w.checkReport(&e.Report, before)
 		case rebalance.AutoFailoverDecision:
+			if e.Refused == cluster.RefusedStaleCopy {
+				w.refusedAsStale.Store(&e.At)
+			}
 			if e.Refused != "" {
 				w.counts.events.add("automatic failovers refused: " + string(e.Refused))
 			}

@@ -43,13 +43,16 @@ type shape struct {
 	sessions bool
 	// verifies means that the manager compares copies in the background.
 	verifies bool
+	// units means that a service manager runs the engines, and tells the agents which stops are
+	// clean, as the package's systemd unit does.
+	units bool
 }
 
 // header returns the shape as a story declares it.
 func (s shape) header() string {
 	header := fmt.Sprintf("nodes=%d spares=%d replicas=%d", s.nodes, s.spares, s.replicas)
-	words := []string{"agents", "young", "sessions", "verifies", "buckets=(" + strings.Join(s.declared, ", ") + ")"}
-	for i, set := range []bool{s.agents, s.young, s.sessions, s.verifies, s.declared != nil} {
+	words := []string{"agents", "young", "sessions", "verifies", "units", "buckets=(" + strings.Join(s.declared, ", ") + ")"}
+	for i, set := range []bool{s.agents, s.young, s.sessions, s.verifies, s.units, s.declared != nil} {
 		if set {
 			header += " " + words[i]
 		}
@@ -97,6 +100,9 @@ type world struct {
 	armed atomic.Pointer[trap]
 	// voterIsDown means that the store reports one of its three voters as down.
 	voterIsDown atomic.Bool
+	// refusedAsStale is when an automatic failover was last refused because of stale copies, or
+	// nil.
+	refusedAsStale atomic.Pointer[time.Time]
 
 	ledger *ledger
 	history
@@ -130,7 +136,17 @@ type machine struct {
 	frozenAt  time.Time
 	readOnly  bool
 	// diskRate is the speed of an embedded engine's disk in bytes per second, or 0 for no limit.
-	diskRate int64
+	diskRate atomic.Int64
+	// flusherHasStopped means that the running engine writes nothing to disk.
+	flusherHasStopped bool
+	// stall is the latest period in which the disk took no writes, for whatever reason.
+	stall period
+	// loop is set while the engine is in a crash loop. The field engine is nil meanwhile.
+	loop *crashLoop
+	// started is when the engine last started. earlyCrashes counts its exits that came soon after a
+	// start, except those that the agent could know to be clean.
+	started      time.Time
+	earlyCrashes atomic.Int64
 	// starts counts the starts of the engine.
 	starts int
 	// hasExited means that the engine has ended at least once.
@@ -196,6 +212,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 func (w *world) close() {
 	w.stopManager()
 	for _, m := range w.machines {
+		w.endLoop(m)
 		w.killAgent(m)
 		w.healDisk(m)
 		if m.engine != nil {
@@ -217,33 +234,58 @@ func (w *world) useStore(s store.Store) {
 	require.NoError(w.t, err)
 }
 
+// startEngine starts an engine that is down. It also cures a crash loop.
 func (w *world) startEngine(m *machine) {
+	w.endLoop(m)
 	if m.engine == nil {
-		w.markExited(m, false)
-		m.engine = w.newEngine(m)
+		m.engine = w.launchEngine(m)
 		m.starts++
-		select {
-		case w.restarts <- m.name:
-		default: // nobody keeps sessions
-		}
 	}
+}
+
+func (w *world) launchEngine(m *machine) engine {
+	w.markExited(m, false)
+	w.markStopped(m, false)
+	e := w.newEngine(m)
+	m.started = time.Now()
+	select {
+	case w.restarts <- m.name:
+	default: // nobody keeps sessions
+	}
+	return e
 }
 
 // stopEngine shuts an engine down cleanly.
 func (w *world) stopEngine(m *machine) {
-	if m.engine == nil {
-		return
+	w.endLoop(m)
+	if m.engine != nil {
+		w.markStopped(m, true)
+		w.closeEngine(m, m.engine, w.units)
+		m.forgetEngine()
+	}
+}
+
+// closeEngine ends the engine e of a machine, and records its exit. isKnownClean means that the
+// agent can tell this exit from a crash.
+func (w *world) closeEngine(m *machine, e engine, isKnownClean bool) {
+	if !isKnownClean && time.Since(m.started) < stableUptime+noticeTime {
+		m.earlyCrashes.Add(1)
 	}
 	w.ledger.recordFailure(m.name, time.Now())
-	require.NoError(w.t, m.engine.Close())
-	m.engine, m.frozen = nil, false
+	require.NoError(w.t, e.Close())
 	m.hasExited.Store(true)
 	w.markExited(m, true)
+}
+
+func (m *machine) forgetEngine() {
+	m.engine, m.frozen, m.flusherHasStopped = nil, false, false
+	m.followStall()
 }
 
 // killEngine kills an engine at the worst moment: its disk lags, and it has just acknowledged a
 // durable write whose commit is still in transit.
 func (w *world) killEngine(m *machine) {
+	w.endLoop(m)
 	if m.engine == nil {
 		return
 	}
@@ -259,12 +301,19 @@ func (w *world) killEngine(m *machine) {
 
 // crashEngine kills an engine at once.
 func (w *world) crashEngine(m *machine) {
+	w.crash(m, m.engine)
+	m.forgetEngine()
+}
+
+// crash kills the engine e of a machine. Unlike [world.crashEngine], it may be called by the
+// goroutine of a crash loop.
+func (w *world) crash(m *machine, e engine) {
 	for _, who := range w.relays() {
 		w.net.Reset(who, m.addr())
 	}
-	m.engine.Kill()
+	e.Kill()
 	w.counts.kills.Add(1)
-	w.stopEngine(m)
+	w.closeEngine(m, e, false)
 }
 
 // relays are the names under which replications connect to engines.

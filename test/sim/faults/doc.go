@@ -28,6 +28,7 @@
 //     has advice.
 //   - No advice cancels the automatic return of a node.
 //   - The background comparison of copies raises no false alarm.
+//   - No problem for clients, crash loop or disk that persists nothing is reported falsely.
 //
 // Outages are judged by the steps "settle" and "obey". Three minutes after the last fault:
 //
@@ -37,6 +38,13 @@
 //     is permanently lost.
 //   - No loss is reported after only clean stops of persistent buckets. This is checked
 //     at all times.
+//
+// The step "endure" judges crash loops and stopped flushers:
+//
+//   - A node in a crash loop is failed over at the first crash after its time has run out, if that
+//     is safe and within the cluster's limits.
+//   - The status doesn't keep advising to wait for a failover that doesn't come.
+//   - A stopped flusher is reported, and only leads to a failover under disk_period.
 //
 // The checks allow for two limits that the manual states. A failover may be refused if the node was
 // lost together with the manager, during a move or in a bucket's first 2 s. After a crash without a
@@ -50,12 +58,17 @@
 // and mixes faults with edits, collections, purges, full caches and backups. TestRandomDrivers lets
 // the manager, Reconcile or an operator replace a node, with one that may come late or never.
 // TestRandomStops reboots machines with handovers, and puts a fault between two of their steps.
-// Some of its calls ask for permission.
-// TestRandomPairs requires that such a story ends no worse than it would without handovers.
-// TestRandomDamage gives one copy a lost change or an unreadable value before its other steps.
-// TestRandomOlderStores replaces the manager's store with an earlier backup or a plain copy, amid
-// changes of collections, findings and clean stops. Unless such a story kills an engine, no warning
-// excuses a lost write.
+// Some of its calls ask for permission. TestRandomPairs requires that such a story ends no worse
+// than it would without handovers. TestRandomDamage gives one copy a lost change or an unreadable
+// value before its other steps. TestRandomOlderStores replaces the manager's store with an earlier
+// backup or a plain copy, amid changes of collections, findings and clean stops. Unless such a
+// story kills an engine, no warning excuses a lost write. TestRandomLoops combines a crash loop or
+// a stopped flusher with another fault or an operation. Some of its stories have outages that must
+// not count as a crash loop.
+//
+// To compare two versions of the manager, run the same seeds on both with "-v -measure 3m". Each
+// story then prints how many durable writes failed, how long vbuckets were offline, and what was
+// lost.
 //
 // "-args -h" explains these flags. With -lulls, clients pause half of the time, so that buckets
 // become idle. A failure prints its steps, which can be pasted into testdata.

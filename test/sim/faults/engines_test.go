@@ -95,17 +95,17 @@ func (w *world) newEngine(m *machine) engine {
 	}
 	node, err := kvnode.Start(kvnode.Options{
 		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
-		AbortsWrongWrites: true, Faults: m.faults, DiskRate: m.diskRate, Dial: w.net.Dialer("engine-" + m.name),
+		AbortsWrongWrites: true, Faults: m.faults, DiskRate: m.diskRate.Load(), Dial: w.net.Dialer("engine-" + m.name),
 		CheckpointItems: 2, // so that replicas catch up by backfill, as they do on real engines
 	})
 	require.NoError(w.t, err)
 	return node
 }
 
-// engineFolder is only known to agents if a bucket is ephemeral, because they then also report the
-// real memory and disk instead of the simulated ones.
+// engineFolder is only known to agents if they need the files in it, because they then also report
+// the real memory and disk instead of the simulated ones.
 func (w *world) engineFolder(m *machine) string {
-	if slices.ContainsFunc(w.buckets, func(b bucket) bool { return b.Kind == rebalance.Ephemeral }) {
+	if w.units || slices.ContainsFunc(w.buckets, func(b bucket) bool { return b.Kind == rebalance.Ephemeral }) {
 		return m.dir
 	}
 	return ""
@@ -120,6 +120,21 @@ func (w *world) markExited(m *machine, exited bool) {
 		require.NoError(w.t, os.WriteFile(lock, nil, 0o600))
 	default:
 		require.NoError(w.t, os.RemoveAll(lock))
+	}
+}
+
+// markStopped leaves the files by which the package's systemd unit tells an agent that its engine
+// is being stopped cleanly. When the engine starts again, only the file "stopped" remains.
+func (w *world) markStopped(m *machine, stopped bool) {
+	switch stopping := filepath.Join(m.dir, "stopping"); {
+	case !w.units:
+	case stopped:
+		for _, file := range []string{stopping, filepath.Join(m.dir, "stopped")} {
+			require.NoError(w.t, os.WriteFile(file, nil, 0o600))
+			require.NoError(w.t, os.Chtimes(file, time.Now(), time.Now())) // the file system doesn't follow virtual time
+		}
+	default:
+		require.NoError(w.t, os.RemoveAll(stopping))
 	}
 }
 

@@ -250,11 +250,13 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 		if !s.young {
 			elapse(11 * time.Second)
 		}
+		awaitMeasurement := w.measureService()
 		for _, line := range story {
 			if outcome := w.step(line); outcome != "" {
 				outcomes = append(outcomes, outcome)
 			}
 		}
+		awaitMeasurement()
 		w.recover()
 		stopWriters()
 		w.checkCollections()
@@ -274,7 +276,7 @@ func TestStories(t *testing.T) {
 			return d.Expected
 		}
 		s, seed := shape{agents: d.HasArg("agents"), young: d.HasArg("young"), sessions: d.HasArg("sessions")}, uint64(1)
-		s.verifies = d.HasArg("verifies")
+		s.verifies, s.units = d.HasArg("verifies"), d.HasArg("units")
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)
 		d.MaybeScanArgs(t, "spares", &s.spares)

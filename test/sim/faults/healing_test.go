@@ -68,10 +68,6 @@ type chaos struct {
 	wellSince map[string]time.Time
 }
 
-// noticeTime is how long a node may still count as down after its fault has ended: it has to start,
-// and be asked.
-const noticeTime = 5 * time.Second
-
 func (c *chaos) run() {
 	c.onEvent = c.event
 	c.manager.Events().Hear(c.event)

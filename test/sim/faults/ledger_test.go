@@ -79,6 +79,8 @@ func (l *ledger) in(at vbucket) []write {
 }
 
 func (l *ledger) recordFailure(node string, at time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.failures[node] = append(l.failures[node], at)
 }
 

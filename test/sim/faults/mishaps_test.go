@@ -120,6 +120,7 @@ func (w *world) shrinkDisk(m *machine) {
 // failDisk fills the disk of a machine.
 func (w *world) failDisk(m *machine) {
 	m.diskFails = true
+	m.followStall()
 	w.ledger.recordFailure(m.name, time.Now())
 	if *program == "" {
 		var err error
@@ -134,6 +135,7 @@ func (w *world) failDisk(m *machine) {
 // healDisk does nothing unless the disk is full.
 func (w *world) healDisk(m *machine) {
 	m.diskFails = false
+	m.followStall()
 	if m.badDisk != nil {
 		m.badDisk.Remove()
 	}

@@ -37,6 +37,7 @@ func (w *world) status() rebalance.Status {
 		}
 	}
 	w.checkOneAdvice(status)
+	w.checkDiagnoses(status)
 	return status
 }
 
@@ -121,6 +122,8 @@ func (w *world) enter(words []string) string {
 	var err error
 	began := time.Now()
 	switch flagged := strings.HasPrefix(words[len(words)-1], "--"); {
+	case words[0] == "failover" && words[1] == "--graceful":
+		err = w.complete("graceful", words[2:])
 	case words[0] == "failover" && flagged:
 		err = w.failOverUnsafely(ctx, words[1:len(words)-1])
 	case words[0] == "failover":
@@ -391,6 +394,12 @@ func (w *world) recover() {
 		for _, b := range w.status().Buckets { // this advice offers a choice, so it has no command
 			if strings.Contains(strings.Join(b.Problems, "\n"), "Lower its tombstone age") {
 				w.step("edit " + b.Name + " tombstone_age=1s")
+			}
+		}
+		for _, r := range w.status().Returns { // the reason why this return keeps failing ends with a command
+			if _, command, found := strings.Cut(r.Obstacle, "to have the next rebalance delete them: shearpin "); found {
+				w.enter(strings.Fields(command))
+				w.enter([]string{"rebalance"})
 			}
 		}
 		hadFinding := w.keepCopy()

@@ -50,7 +50,7 @@ func (w *world) conditionOf(m *machine) condition {
 		return impaired
 	case m.engine == nil || m.frozen:
 		return gone
-	case !w.reaches(m.name) || m.diskFails || m.consumersHang || slices.ContainsFunc(w.names, hasBadLink):
+	case !w.reaches(m.name) || m.diskFails || m.flusherHasStopped || m.consumersHang || slices.ContainsFunc(w.names, hasBadLink):
 		return impaired
 	}
 	return working

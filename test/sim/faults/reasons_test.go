@@ -28,6 +28,7 @@ func (w *world) falseReasons(outages []outage, status rebalance.Status) (complai
 	}
 	for _, n := range status.Nodes {
 		switch c := w.conditionOf(w.machines[n.Node]); {
+		case w.machines[n.Node].loop != nil: // it is up between its crashes
 		case c == working && n.Gone(), c == gone && n.State == rebalance.NodeUp:
 			complainf("false reason: %s is %s (%s)", n.Node, n.State, n.Problem)
 		}

@@ -37,7 +37,9 @@ func withSlowness(rng *rand.Rand, s shape, story []string) (longer []string) {
 }
 
 func (m *machine) setDiskRate(rate int64) {
-	m.diskRate = rate
+	m.diskRate.Store(rate)
+	m.flusherHasStopped = false
+	m.followStall()
 	if embedded, ok := m.engine.(*kvnode.Node); ok {
 		embedded.SetDiskRate(rate)
 	}

@@ -23,7 +23,7 @@ import (
 //	shut-down NODE...         announce the stops if necessary, and stop each machine when it is released, unless permission is refused
 //	boot NODE...
 //
-// [world.replaceStore] has further steps.
+// [world.destabilise] has further steps.
 func (w *world) stopCleanly(words []string) (outcome string) {
 	switch words[0] {
 	case "announce", "ask":
@@ -38,7 +38,7 @@ func (w *world) stopCleanly(words []string) (outcome string) {
 			w.startEngine(w.machines[name])
 		}
 	default:
-		return w.replaceStore(words)
+		return w.destabilise(words)
 	}
 	return ""
 }
@@ -46,7 +46,7 @@ func (w *world) stopCleanly(words []string) (outcome string) {
 var errNoPermission = errors.New("the machine stays up")
 
 func (w *world) announce(m *machine, timeout time.Duration, asks bool) {
-	if m.handover != nil || m.agent == nil || m.engine == nil {
+	if m.handover != nil || m.agent == nil || (m.engine == nil && m.loop == nil) {
 		return
 	}
 	agent, result := m.agent, make(chan error, 1)
