@@ -391,8 +391,11 @@ type Problem struct {
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Leader is the URL of the manager that leads, if a standby knows it.
 	Leader string `json:"leader,omitempty"`
-	// Field and Value identify the invalid part of the request. This package sets Field to "path"
-	// if the manager has no such route.
+	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader. For a manager
+	// before 1.3, this package fills it in.
+	Obstacle string `json:"obstacle,omitempty"`
+	// Field and Value identify the invalid part of the request. Field is "path" if the manager has
+	// no such route.
 	Field string `json:"field,omitempty"`
 	Value string `json:"value,omitempty"`
 }
@@ -438,6 +441,16 @@ const (
 	CodeNotConfirmed = "not_confirmed"
 	CodeOtherEngine  = "another_engine"
 	CodeFailed       = "failed"
+)
+
+// The values of [Problem].Obstacle. Later releases may add values.
+const (
+	// ObstacleRetired means that the manager's machine was retired, so it will never lead again.
+	ObstacleRetired = "retired"
+	// ObstacleStore means that the manager can't use etcd.
+	ObstacleStore = "store"
+	// ObstacleOther stands for all other reasons. Usually another manager leads.
+	ObstacleOther = "other"
 )
 
 // Refusal is the body of every answer that reports an error.

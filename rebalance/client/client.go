@@ -295,10 +295,9 @@ func refusal(answer *http.Response, where string) error {
 	var body Refusal
 	kind, _, _ := mime.ParseMediaType(answer.Header.Get("Content-Type"))
 	if kind == "application/json" && json.Unmarshal(text, &body) == nil && body.Error != nil {
-		// A manager uses the same code for an unknown route as for an unknown bucket.
-		if r := answer.Request; body.Error.Text == "there is no "+r.Method+" "+r.URL.Path {
+		completeOlderProblem(body.Error, answer.Request)
+		if body.Error.Code == CodeNotFound && body.Error.Field == "path" {
 			body.Error.Text += "; if the manager's release is older than this program's, upgrade it"
-			body.Error.Field, body.Error.Value = "path", r.URL.Path
 		}
 		return body.Error
 	}
@@ -309,6 +308,22 @@ func refusal(answer *http.Response, where string) error {
 		}
 	}
 	return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
+}
+
+// completeOlderProblem sets the fields that a manager before 1.3 leaves out, from the texts that
+// those releases use.
+func completeOlderProblem(p *Problem, r *http.Request) {
+	switch {
+	case p.Field == "" && p.Text == "there is no "+r.Method+" "+r.URL.Path:
+		p.Field, p.Value = "path", r.URL.Path
+	case p.Code != CodeNotLeader || p.Obstacle != "":
+	case strings.HasPrefix(p.Text, "this manager does not lead: its machine was retired"):
+		p.Obstacle = ObstacleRetired
+	case strings.HasPrefix(p.Text, "this manager does not lead: the store is unavailable"):
+		p.Obstacle = ObstacleStore
+	default:
+		p.Obstacle = ObstacleOther
+	}
 }
 
 // errSilent means that the manager stopped sending.

@@ -80,6 +80,9 @@ type Report struct {
 	// per wrapped error, outermost first.
 	Err   error    `json:"-"`
 	Cause []string `json:"cause"`
+	// LoadError is an engine's reason for refusing to load a bucket, if the rebalance has failed
+	// because of that. Since 1.3.
+	LoadError string `json:"load_error,omitempty"`
 	// NodesAdded are the nodes that held no data of these buckets before. NodesRemoved are the
 	// nodes that should hold none afterwards. Both are sorted.
 	NodesAdded   []string    `json:"nodes_added"`

@@ -140,6 +140,9 @@ type BucketStatus struct {
 	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
 	// Since 1.3.
 	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
+	// OutOfMemory lists the servers on which the bucket lacks memory, if lack of memory is the only
+	// reason why they are full. Since 1.3.
+	OutOfMemory []string `json:"out_of_memory,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
 	Held []HeldVBucket `json:"held,omitempty"`
@@ -204,6 +207,9 @@ type HeldVBucket struct {
 	// Cause is the text of Reason without the vbucket's number, so that vbuckets can be grouped by
 	// cause. It is empty if the reason is specific to this vbucket.
 	Cause string `json:"cause,omitempty"`
+	// Node is a node that the janitor is waiting for. If it is waiting for several, and some of
+	// them are down, Node is one of those. It is only set in a [Status]. Since 1.3.
+	Node string `json:"node,omitempty"`
 }
 
 // ErrNoReport means that a report does not exist, or is no longer kept.
@@ -285,4 +291,6 @@ type RollingRestart struct {
 	// InPlace means that the nodes are restarted without being failed over first, so they stay in
 	// the map.
 	InPlace bool `json:"in_place,omitempty"`
+	// Node is the last node that the restart has begun to fail over, if any. Since 1.3.
+	Node string `json:"node,omitempty"`
 }

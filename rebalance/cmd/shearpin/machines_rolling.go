@@ -61,6 +61,8 @@ type (
 		Run        bool `help:"It runs a command."`
 		Reboot     bool `help:"It reboots the machines."`
 		InPlace    bool `help:"It leaves out the graceful failover."`
+
+		Node string `help:"It is about to fail this node over."`
 	}
 )
 
@@ -220,40 +222,6 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	return plan, nil
 }
 
-// ignoringFullCaches removes from a status that caches are out of memory, and that their replicas
-// lag as a result. Under release 0.7, tombstones fill a cache until an upgrade cures that, and an
-// upgrade restarts no engine. Managers report the cause only as text.
-func ignoringFullCaches(status client.Status) client.Status {
-	status.Nodes = slices.Clone(status.Nodes)
-	status.Buckets = slices.Clone(status.Buckets)
-	for i := range status.Buckets {
-		cache := &status.Buckets[i]
-		if cache.Eviction != rebalance.AutoDelete {
-			continue
-		}
-		cache.Problems = slices.DeleteFunc(slices.Clone(cache.Problems), func(p string) bool {
-			return strings.Contains(p, " fill its memory on ")
-		})
-		isOutOfMemory := func(reason string) bool {
-			return strings.HasPrefix(reason, fmt.Sprintf("bucket %q ", cache.Name)) && strings.HasSuffix(reason, " memory")
-		}
-		for j := range status.Nodes {
-			node := &status.Nodes[j]
-			reasons := strings.Split(node.Reason, "; ")
-			if node.Problem != rebalance.NodeFull || !slices.ContainsFunc(reasons, isOutOfMemory) {
-				continue
-			}
-			cache.Map.OutOfSync = 0
-			cache.Map.NotDurable = 0
-			node.Reason = strings.Join(slices.DeleteFunc(reasons, isOutOfMemory), "; ")
-			if node.Reason == "" {
-				node.Problem = ""
-			}
-		}
-	}
-	return status
-}
-
 // leadingHost returns the name of the leader's host, or "" if the leader doesn't know its own
 // address, as behind NAT.
 func leadingHost(hosts []layout.Host, managers *client.Managers) string {
@@ -270,8 +238,12 @@ func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 
 func (c *recordRestartCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
-		restart := cluster.RollingRestart{Unfinished: c.Unfinished, Run: c.Run, Reboot: c.Reboot, InPlace: c.InPlace}
+		restart := cluster.RollingRestart{Unfinished: c.Unfinished, Run: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, Node: c.Node}
 		err := api.SetRollingRestart(ctx, restart)
+		if c.Node != "" && hasCode(err, client.CodeBadRequest) { // a manager before 1.3 refuses that field
+			restart.Node = ""
+			err = api.SetRollingRestart(ctx, restart)
+		}
 		if hasCode(err, client.CodeNotFound) { // a manager before 0.9 keeps no record
 			return nil
 		}

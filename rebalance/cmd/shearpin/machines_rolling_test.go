@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -123,7 +124,37 @@ func TestAFullCacheDoesNotBlockAnUpgrade(t *testing.T) {
 	worse.Buckets = status.Buckets
 	worse.Nodes[0].Problem = rebalance.NodeFull
 	worse.Nodes[0].Reason = full + "; writes to its disk fail"
-	assert.Equal(t, []string{"n0: writes to its disk fail"}, whyUnsettled(ignoringFullCaches(worse)))
+	assert.Contains(t, whyUnsettled(ignoringFullCaches(worse)), "n0: "+worse.Nodes[0].Reason)
+}
+
+func TestAFullCacheIsRecognisedByItsFields(t *testing.T) {
+	_, status := settledCluster()
+	status.Nodes[0].Problem, status.Nodes[0].Reason = rebalance.NodeFull, "in other words"
+	other := status.Buckets[0]
+	cache := &status.Buckets[0]
+	cache.Eviction, cache.OutOfMemory, cache.Map.OutOfSync = rebalance.AutoDelete, []string{"n0"}, 3
+	cache.Problems = []string{"no room"}
+	cache.ProblemDetails = []rebalance.HealthProblem{{Kind: rebalance.ProblemTombstones, Text: "no room"}}
+	assert.Empty(t, whyUnsettled(ignoringFullCaches(status)))
+
+	other.Name, other.OutOfMemory = "carts", []string{"n0"}
+	status.Buckets = append(status.Buckets, other)
+	assert.Contains(t, whyUnsettled(ignoringFullCaches(status)), "n0: in other words", "a bucket that is no cache is full too")
+}
+
+func TestARestartIsRecordedWithoutItsNodeIfTheManagerIsTooOldForThat(t *testing.T) {
+	var bodies []string
+	dir := folderFor(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if r.Method == http.MethodPut {
+			bodies = append(bodies, string(body))
+		}
+		if strings.Contains(string(body), "node") {
+			web.Answer(w, http.StatusBadRequest, client.Refusal{Error: &client.Problem{Code: client.CodeBadRequest}})
+		}
+	})
+	require.Equal(t, exitComplete, start("", "machines", "record-restart", "--unfinished", "--node", "n0", "--config", dir).wait(t))
+	assert.Equal(t, []string{`{"unfinished":true,"node":"n0"}`, `{"unfinished":true}`}, bodies)
 }
 
 func TestARestartGoesOnIfTheManagerIsTooOldToRecordIt(t *testing.T) {

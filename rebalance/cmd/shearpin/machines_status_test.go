@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -48,6 +49,28 @@ func TestAFolderThatLacksTheLeaderIsCalledOutdated(t *testing.T) {
 		} else {
 			assert.NotContains(t, status.err.String(), advice.OutdatedFolder(dir).Command)
 		}
+	}
+}
+
+func TestTheAdviceForAManagerThatDoesNotLeadFollowsItsObstacle(t *testing.T) {
+	const misleading = "this manager does not lead: its machine was retired, or the store is unavailable"
+	for _, c := range []struct {
+		text, obstacle          string
+		isOutdated, isEtcdNamed bool
+	}{
+		{"no", client.ObstacleRetired, true, false},
+		{"no", client.ObstacleStore, false, true},
+		{misleading, client.ObstacleOther, false, false},
+		{"this manager does not lead: the store is unavailable, since 10:00:00", "", false, true}, // as 1.2 says it
+	} {
+		dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) {
+			refusal := &client.Problem{Code: client.CodeNotLeader, Text: c.text, Obstacle: c.obstacle}
+			web.Answer(w, http.StatusServiceUnavailable, client.Refusal{Error: refusal})
+		})
+		status := start("", "status", "--config", dir)
+		require.Equal(t, exitUnreachable, status.wait(t), status.err.String())
+		assert.Equal(t, c.isOutdated, strings.Contains(status.err.String(), advice.OutdatedFolder(dir).Command), c)
+		assert.Equal(t, c.isEtcdNamed, strings.Contains(status.err.String(), "Start the members of etcd"), c)
 	}
 }
 

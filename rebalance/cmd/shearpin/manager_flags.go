@@ -129,7 +129,8 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 // that standby's configuration is in one of the usual places. Otherwise it returns nil, and the
 // refusal stands.
 func (f *managerFlags) leaderBehindSocket(refusal error) *client.Client {
-	if p, ok := errors.AsType[*client.Problem](refusal); !ok || p.Code != client.CodeNotLeader || isRetired(p) || f.Config != "" {
+	if p, ok := errors.AsType[*client.Problem](refusal); !ok || p.Code != client.CodeNotLeader ||
+		p.Obstacle == client.ObstacleRetired || f.Config != "" {
 		return nil
 	}
 	for _, path := range []string{defaultConfig, packagedConfig} {
@@ -144,9 +145,17 @@ func (f *managerFlags) leaderBehindSocket(refusal error) *client.Client {
 	return nil
 }
 
-// isRetired reports whether a manager has refused because it no longer belongs to the cluster.
-func isRetired(p *client.Problem) bool {
-	return strings.Contains(p.Text, "lead: its machine was retired")
+// anyRefusal reports whether one of the managers that were asked has refused in a certain way.
+func anyRefusal(err error, fits func(*client.Problem) bool) bool {
+	answers := []error{err}
+	var joined interface{ Unwrap() []error }
+	if errors.As(err, &joined) {
+		answers = append(answers, joined.Unwrap()...)
+	}
+	return slices.ContainsFunc(answers, func(answer error) bool {
+		p, ok := errors.AsType[*client.Problem](answer)
+		return ok && fits(p)
+	})
 }
 
 func isSameFile(a, b string) bool {
@@ -266,15 +275,9 @@ func (f *managerFlags) withFolderAdvice(err error) error {
 	if at.folder == "" {
 		return err
 	}
-	answers := []error{err}
-	var joined interface{ Unwrap() []error }
-	if errors.As(err, &joined) {
-		answers = append(answers, joined.Unwrap()...)
-	}
 	c, unreadable := config.LoadControl(at.file)
-	if unreadable == nil && slices.ContainsFunc(answers, func(answer error) bool {
-		p, ok := errors.AsType[*client.Problem](answer)
-		return ok && ((p.Leader != "" && !slices.Contains(c.Managers, p.Leader)) || isRetired(p))
+	if unreadable == nil && anyRefusal(err, func(p *client.Problem) bool {
+		return (p.Leader != "" && !slices.Contains(c.Managers, p.Leader)) || p.Obstacle == client.ObstacleRetired
 	}) {
 		return fmt.Errorf("%w\n%s", err, advice.OutdatedFolder(at.folder))
 	}
@@ -297,7 +300,7 @@ func reportError(err error, status int, asJSON bool, s streams) int {
 		}
 	case errors.As(err, &problem) && len(problem.Cause) > 2:
 		fmt.Fprintf(s.err, "shearpin: %s\n", printable.Text(strings.Join(console.Because(problem.Cause), "\n          ")))
-	case strings.Contains(err.Error(), "the store is unavailable"): // the managers of all releases use these words
+	case anyRefusal(err, func(p *client.Problem) bool { return p.Obstacle == client.ObstacleStore }):
 		fmt.Fprintf(s.err, "shearpin: %v\nStart the members of etcd that are down. %s\n", err, advice.MajorityLost("NAME", "NAME"))
 	default:
 		fmt.Fprintf(s.err, "shearpin: %v\n", err)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
@@ -193,7 +194,7 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 
 // ProblemsOf returns the problems of a bucket, with their kinds and nodes. If the status comes from
 // a manager before 1.3, it only has the problems' texts. The results then name no nodes, and have
-// no kind, except for the problem that says that the bucket is held.
+// no kind, except for the problems that say that the bucket is held or full of tombstones.
 func ProblemsOf(b cluster.BucketStatus) []cluster.HealthProblem {
 	if len(b.ProblemDetails) > 0 {
 		return b.ProblemDetails
@@ -203,6 +204,8 @@ func ProblemsOf(b cluster.BucketStatus) []cluster.HealthProblem {
 		problem := cluster.HealthProblem{Text: text}
 		if text == b.Hold {
 			problem.Kind = cluster.ProblemHold
+		} else if strings.Contains(text, " fill its memory on ") {
+			problem.Kind = cluster.ProblemTombstones
 		}
 		problems = append(problems, problem)
 	}

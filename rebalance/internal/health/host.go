@@ -8,7 +8,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
-	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
@@ -68,7 +67,12 @@ func (r reading) clockOffset() time.Duration {
 }
 
 // hasFewFiles reports whether the report's problem is about the engine's limit on open files.
-func (r reading) hasFewFiles() bool { return strings.Contains(r.Problem, openfiles.Advice) }
+func (r reading) hasFewFiles() bool {
+	if r.ProblemKind == "" { // an agent before 1.3 only sends the text
+		return strings.Contains(r.Problem, "raise the hard limit on open files")
+	}
+	return r.ProblemKind == hoststat.FewFiles
+}
 
 // DiskSpace returns the file system of the node's buckets that has the least room, or that of the
 // engine's folder if the node has no buckets. Its Size is 0 if only the free space is known.

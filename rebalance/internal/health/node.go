@@ -93,11 +93,16 @@ func (n Node) RefusesTraffic(bucket string) bool {
 	return n.State == cluster.NodeUp && slices.Contains(strings.Fields(n.withoutTraffic), bucket)
 }
 
+// OnlyLacksMemoryFor reports whether a bucket is among [Node].FullBuckets.
+func (n Node) OnlyLacksMemoryFor(bucket string) bool {
+	return slices.Contains(strings.Fields(n.FullBuckets), bucket)
+}
+
 // IsFullFor reports whether the node takes no more data for a bucket. Each bucket has its own
 // memory quota, but all share the disk.
 func (n Node) IsFullFor(bucket string) bool {
 	if n.Problem == cluster.NodeNotPersisting {
 		return true // its memory will fill up, and it can't confirm that it has anything on disk
 	}
-	return n.Problem == cluster.NodeFull && (n.FullBuckets == "" || slices.Contains(strings.Fields(n.FullBuckets), bucket))
+	return n.Problem == cluster.NodeFull && (n.FullBuckets == "" || n.OnlyLacksMemoryFor(bucket))
 }

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -39,6 +40,12 @@ func nodesOf(err error) (names []string) {
 		names = []string{e.Node}
 	case *cluster.AgentRestartedError:
 		names = []string{e.Node}
+	case *cluster.WaitingForNodes:
+		names = slices.Clone(e.Nodes)
+	case *cluster.UnknownVBucket:
+		names = slices.Clone(e.Nodes)
+	case *cluster.HistoryNeeded:
+		names = slices.Clone(e.Nodes)
 	case *kv.ConnectError:
 		names = []string{e.Node}
 	}
@@ -52,4 +59,18 @@ func nodesOf(err error) (names []string) {
 		}
 	}
 	return lists.Exclude(names, "")
+}
+
+// awaitedNode returns [cluster.HeldVBucket].Node, given the reason why the vbucket is held.
+func awaitedNode(held error, statuses []cluster.NodeStatus) string {
+	awaited := nodesOf(held)
+	for _, n := range statuses {
+		if n.Gone() && slices.Contains(awaited, n.Node) {
+			return n.Node
+		}
+	}
+	if len(awaited) == 0 {
+		return ""
+	}
+	return awaited[0]
 }

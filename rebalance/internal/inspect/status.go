@@ -151,7 +151,8 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	planning, cancel := context.WithTimeout(ctx, planner.ForecastTimeout)
 	defer cancel()
 	for i, doc := range docs {
-		bucket, condition := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
+		bucket, condition := bucketStatus(doc, now.Repairs[doc.Name], status.Nodes), conditions[i]
+		bucket.OutOfMemory = lists.Keep(doc.Servers, func(node string) bool { return in.Health.Node(node).OnlyLacksMemoryFor(doc.Name) })
 		if stored, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			stored.VBuckets, stored.Replicas = doc.VBuckets, doc.Replicas
 			bucket = settings.Merge(bucket, settings.WithDefaults(stored.BucketConfig))
@@ -231,7 +232,7 @@ func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, now orches
 	return n, !known
 }
 
-func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketStatus {
+func bucketStatus(doc store.BucketDoc, last orchestrator.Repair, statuses []cluster.NodeStatus) cluster.BucketStatus {
 	s := cluster.BucketStatus{
 		Name: doc.Name, UUID: doc.UUID, VBuckets: doc.VBuckets, Replicas: doc.Replicas, Servers: doc.Servers,
 		Map: summarise(doc), Checked: last.Run.Ended, Kept: last.Bucket.Kept, KeptChanges: last.Bucket.KeptChanges,
@@ -241,6 +242,7 @@ func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketS
 	}
 	for _, held := range cluster.DescribeHolds(last.Bucket.Held) {
 		if !wasRecreated(doc, held.VB, last.Bucket.Held[held.VB]) {
+			held.Node = awaitedNode(last.Bucket.Held[held.VB], statuses)
 			s.Held = append(s.Held, held)
 		}
 	}

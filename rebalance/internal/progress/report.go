@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
@@ -103,6 +105,9 @@ func FinishReport(r *cluster.Report) {
 	r.Cause = cluster.Causes(r.Err)
 	if r.Cause == nil {
 		r.Cause = []string{}
+	}
+	if e, ok := errors.AsType[*kv.StatusError](r.Err); ok && e.Op == mcbp.OpCreateBucket && e.Status == mcbp.StatusNotStored {
+		r.LoadError = e.Message
 	}
 	r.Took = Took(r.Started, r.Ended)
 	shortenReport(r)

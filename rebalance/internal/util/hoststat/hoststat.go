@@ -33,8 +33,18 @@ const (
 	// ProblemFile says why the running engine's configuration is not as it should be. It is empty
 	// if all is well.
 	ProblemFile = "problem"
+	// ProblemKindFile has the kind of the problem in ProblemFile: [FewFiles] or [OtherProblem].
+	ProblemKindFile = "problem-kind"
 	// UsersFile has the applications' accounts, as a manager last sent them.
 	UsersFile = "users.json"
+)
+
+// The contents of [ProblemKindFile].
+const (
+	// FewFiles means that the engine may open too few files for its connections.
+	FewFiles = "few_files"
+	// OtherProblem stands for all other problems.
+	OtherProblem = "other"
 )
 
 // noUsers is the content of [UsersFile] after the last account has been removed.
@@ -58,8 +68,10 @@ type Report struct {
 	Disk Space `json:"disk,omitzero"`
 	// Stopped is when the engine last exited cleanly, by the machine's clock.
 	Stopped time.Time `json:"stopped,omitzero"`
-	// Problem is the content of [ProblemFile].
-	Problem string `json:"problem,omitempty"`
+	// Problem is the content of [ProblemFile]. ProblemKind is the content of [ProblemKindFile] if
+	// there is a problem. Agents before 1.3 don't report the kind.
+	Problem     string `json:"problem,omitempty"`
+	ProblemKind string `json:"problem_kind,omitempty"`
 	// HasUsers and LacksUsers report whether [UsersFile] contains any account. Both are false if
 	// that is unknown, as with agents older than 0.8.
 	HasUsers   bool `json:"has_users,omitempty"`
@@ -132,7 +144,9 @@ func (m *Meter) Report() Report {
 		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
 			r.Stopped = stopped.ModTime()
 		}
-		r.Problem = m.readText(ProblemFile)
+		if r.Problem = m.readText(ProblemFile); r.Problem != "" {
+			r.ProblemKind = m.readText(ProblemKindFile)
+		}
 		if users, err := os.Stat(filepath.Join(m.folder, UsersFile)); err == nil || errors.Is(err, fs.ErrNotExist) {
 			r.HasUsers = err == nil && users.Size() > int64(len(noUsers))
 			r.LacksUsers = !r.HasUsers

@@ -93,21 +93,31 @@ func (k *Keeper) Refuse(err error) {
 	k.refusal.Store(new("its engine and agent would not start again, because their configuration has errors: " + err.Error()))
 }
 
-// publish writes the current problem to the file from which the agent reports it, and returns the
-// problem. last is the file's current content.
-func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
-	problem := failure
+// problemNote is what the keeper tells its agent about the daemon's configuration. The field kind
+// is as in [hoststat.ProblemKindFile], and text is empty if all is well.
+type problemNote struct{ kind, text string }
+
+// publish writes the current problem to the files from which the agent reports it, and returns
+// their content. last is their content so far.
+func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNote {
 	if refusal := k.refusal.Load(); refusal != nil {
-		problem = *refusal
+		problem = problemNote{hoststat.OtherProblem, *refusal}
 	}
-	if problem != last {
-		if err := writeNote(k.config.Load().path(hoststat.ProblemFile), problem); err != nil {
-			log.Debug("daemon_problem_not_noted", "err", err) // the problem itself has been logged
-			return last
-		}
+	if problem == last {
+		return last
+	}
+	c := k.config.Load()
+	// The text is written even if the kind can't be, as on a full disk.
+	err := errors.Join(writeNote(c.path(hoststat.ProblemKindFile), problem.kind), writeNote(c.path(hoststat.ProblemFile), problem.text))
+	if err != nil {
+		log.Debug("daemon_problem_not_noted", "err", err) // the problem itself has been logged
+		return unknownNote
 	}
 	return problem
 }
+
+// unknownNote stands for files whose content isn't known. It equals no real note.
+var unknownNote = problemNote{kind: "unknown"}
 
 // Run updates the daemon after each of its starts, and whenever a password, the certificate, the
 // settings or its buckets have changed, until ctx ends. It never gives up, and logs each problem
@@ -119,7 +129,7 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 		<-k.lock
 	}()
 	var logsChecked time.Time
-	published := "unknown" // an earlier agent may have left a problem in the file
+	published := unknownNote // an earlier agent may have left a problem in the file
 	for problem := ""; ctx.Err() == nil; {
 		var lost <-chan struct{}
 		interval := retryInterval
@@ -147,11 +157,11 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 			log.Warn("daemon_not_updated", "err", err)
 			problem = err.Error()
 		}
-		failure := ""
+		var failure problemNote
 		if err != nil && lost != nil {
-			interval, failure = refusedInterval, problem
+			interval, failure = refusedInterval, problemNote{hoststat.OtherProblem, problem}
 		} else if lost != nil {
-			failure = k.config.Load().fewFiles()
+			failure = problemNote{hoststat.FewFiles, k.config.Load().fewFiles()}
 		}
 		published = k.publish(failure, published, log)
 		if lost != nil && time.Since(logsChecked) >= logInterval {

@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // keeperLog runs a keeper for a second of virtual time.
@@ -43,4 +45,14 @@ func TestAnEngineThatIsNotRunningCausesNoWarning(t *testing.T) {
 
 	config.Certificate, config.CA = "engine.pem", config.path("missing.pem")
 	assert.Regexp(t, `^\S+ level=WARN .*missing.pem.*\n$`, keeperLog(t, config))
+}
+
+func TestTheAgentReportsTheKindOfTheKeepersProblem(t *testing.T) {
+	config, log := &Config{Folder: t.TempDir()}, slog.New(slog.DiscardHandler)
+	keeper, meter, fewFiles := NewKeeper(config), hoststat.New(config.Folder), problemNote{hoststat.FewFiles, "too few"}
+	last := keeper.publish(fewFiles, unknownNote, log)
+	assert.Equal(t, hoststat.FewFiles, meter.Report().ProblemKind)
+	keeper.Refuse(os.ErrInvalid)
+	keeper.publish(fewFiles, last, log)
+	assert.Equal(t, hoststat.OtherProblem, meter.Report().ProblemKind, "a refused configuration comes first")
 }

@@ -59,7 +59,7 @@ func TestANoteFileIsReplacedAtomically(t *testing.T) {
 	folder := t.TempDir()
 	keeper := NewKeeper(&Config{Folder: folder})
 	for name, write := range map[string]func(string){
-		hoststat.ProblemFile:   func(text string) { keeper.publish(text, "", slog.New(slog.DiscardHandler)) },
+		hoststat.ProblemFile:   func(text string) { keeper.publish(problemNote{text: text}, unknownNote, slog.New(slog.DiscardHandler)) },
 		hoststat.LastErrorFile: func(text string) { require.NoError(t, NoteError(folder, text)) },
 	} {
 		path := filepath.Join(folder, name)

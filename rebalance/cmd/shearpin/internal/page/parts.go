@@ -74,7 +74,7 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 		b.Held = nil
 		b.Kept = nil
 		b.Losses = nil
-		b.Problems = nil
+		b.Problems, b.ProblemDetails = nil, nil
 	}
 	return o
 }

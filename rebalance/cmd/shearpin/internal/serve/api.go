@@ -172,7 +172,8 @@ func (m *Manager) handler() http.Handler {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { page.Files(m.config.Managers, w, r) })
 	}
 	mux.HandleFunc("/", m.requireRole(reader, func(w http.ResponseWriter, r *http.Request) {
-		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)})
+		text := fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path) // clients before 1.3 look for these words
+		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: text, Field: "path", Value: r.URL.Path})
 	}))
 	return mux
 }

@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,9 +41,9 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 		now := &obstacle{text: w.Leader + " leads the cluster", leader: w.URL}
 		switch listed := m.configuration.current().Managers; {
 		case errors.Is(w.Err, etcd.ErrRetired):
-			now.text = "its machine was retired"
+			now.kind, now.text = client.ObstacleRetired, "its machine was retired"
 		case w.Err != nil:
-			now = &obstacle{text: "the store is unavailable", since: w.Since, err: w.Err}
+			now = &obstacle{kind: client.ObstacleStore, text: "the store is unavailable", since: w.Since, err: w.Err}
 		case w.URL != "" && len(listed) > 0 && !slices.Contains(listed, w.URL): // commands won't find that leader
 			now.err = fmt.Errorf("its URL %s is not listed under managers; if its machine was retired, stop its services", w.URL)
 		}
@@ -64,6 +65,9 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 
 // obstacle is a reason why a manager doesn't lead.
 type obstacle struct {
+	// kind is one of the values of [client.Problem].Obstacle, or empty for ObstacleOther. Commands
+	// before 1.3 recognise the other kinds by their texts, which therefore mustn't change.
+	kind  string
 	text  string
 	since time.Time
 	// err gives details for callers that may read the status; nil if there are none.
@@ -173,9 +177,9 @@ func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 // notLeader returns an error that explains why this manager is not the leader. Details may contain
 // addresses, so they are only for callers with a token.
 func (m *Manager) notLeader(details bool) error {
-	text, leader := "this manager is about to lead the cluster", ""
+	text, leader, kind := "this manager is about to lead the cluster", "", client.ObstacleOther
 	if h := m.obstacle.Load(); h != nil {
-		text = "this manager does not lead: " + h.text
+		text, kind = "this manager does not lead: "+h.text, cmp.Or(h.kind, kind)
 		if !h.since.IsZero() {
 			text += ", since " + h.since.Format(time.TimeOnly)
 		}
@@ -194,5 +198,5 @@ func (m *Manager) notLeader(details bool) error {
 			text += ": " + unfit.Error()
 		}
 	}
-	return &client.Problem{Code: client.CodeNotLeader, Text: text, Leader: leader}
+	return &client.Problem{Code: client.CodeNotLeader, Text: text, Leader: leader, Obstacle: kind}
 }

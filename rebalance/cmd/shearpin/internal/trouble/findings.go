@@ -95,9 +95,9 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	if b.Hold != "" {
 		found = append(found, findingf(Critical, "%s is held: %s", b.Name, b.Hold))
 	}
-	for _, problem := range b.Problems {
-		if problem != b.Hold {
-			found = append(found, findingf(Warning, "%s: %s", b.Name, problem))
+	for _, problem := range conditions.ProblemsOf(b) {
+		if problem.Kind != cluster.ProblemHold || b.Hold == "" { // otherwise the hold is already listed
+			found = append(found, findingf(Warning, "%s: %s", b.Name, problem.Text))
 		}
 	}
 	found = append(append(found, Replicas(b)...), heldFindings(b)...)

@@ -45,20 +45,25 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 	if len(down) == 0 {
 		return explained, rest
 	}
-	mentionsDown := func(text string) bool {
-		words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
-		return slices.ContainsFunc(words, func(word string) bool { return slices.Contains(down, word) })
-	}
-	rest.Problems, rest.Held = nil, nil
-	for _, problem := range b.Problems {
-		if problem != b.Hold && mentionsDown(problem) {
-			explained.Problems = append(explained.Problems, problem)
+	isDown := func(node string) bool { return slices.Contains(down, node) }
+	rest.Problems, rest.ProblemDetails, rest.Held = nil, nil, nil
+	for _, problem := range conditions.ProblemsOf(b) {
+		nodes := problem.Nodes
+		if problem.Kind == "" {
+			nodes = wordsOf(problem.Text)
+		}
+		if problem.Kind != cluster.ProblemHold && slices.ContainsFunc(nodes, isDown) {
+			explained.ProblemDetails = append(explained.ProblemDetails, problem)
 		} else {
-			rest.Problems = append(rest.Problems, problem)
+			rest.ProblemDetails = append(rest.ProblemDetails, problem)
 		}
 	}
 	for _, held := range b.Held {
-		if IsTemporary(held.Kind) && mentionsDown(held.Reason) {
+		nodes := []string{held.Node}
+		if held.Node == "" {
+			nodes = wordsOf(held.Reason)
+		}
+		if IsTemporary(held.Kind) && slices.ContainsFunc(nodes, isDown) {
 			explained.Held = append(explained.Held, held)
 		} else {
 			rest.Held = append(rest.Held, held)
@@ -68,6 +73,11 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 		explained.Map.NotDurable, rest.Map.NotDurable = b.Map.NotDurable, 0
 	}
 	return explained, rest
+}
+
+// wordsOf splits a text from a manager before 1.3, which names nodes nowhere else.
+func wordsOf(text string) []string {
+	return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
 }
 
 // namedBuckets is the largest number of buckets for which the same problem is listed

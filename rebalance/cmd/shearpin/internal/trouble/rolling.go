@@ -7,7 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// RestartReason is the reason for the graceful failovers of a rolling restart.
+// RestartReason is the reason for the graceful failovers of a rolling restart. Commands before 1.3
+// recognise those failovers by it, so it mustn't change.
 const RestartReason = "rolling restart"
 
 // allowForRestart adds an unfinished rolling restart to the manager's advice. If it has taken a
@@ -17,9 +18,9 @@ func allowForRestart(s cluster.Status) []cluster.Remedy {
 	if out == "" && !s.RollingRestart.Unfinished {
 		return s.Advice
 	}
-	replaced := []advice.Advice{advice.FailedOver(out), advice.TooFewReplicas(), advice.RebuildFirst()}
+	replaced := []string{advice.FailedOver(out).Command, advice.TooFewReplicas().Command, advice.RebuildFirst().Command}
 	others := slices.DeleteFunc(slices.Clone(s.Advice), func(r cluster.Remedy) bool {
-		return out != "" && slices.Contains(replaced, advice.Advice(r))
+		return out != "" && slices.Contains(replaced, r.Command)
 	})
 	return append(others, cluster.Remedy(advice.UnfinishedRestart(out, restartFlags(s.RollingRestart)...)))
 }
@@ -37,15 +38,16 @@ func restartFlags(restart cluster.RollingRestart) (flags []string) {
 	return flags
 }
 
-// takenOut returns the node that a rolling restart has failed over, or "". That also works with a
-// manager before 0.9, which has no record of the restart.
+// takenOut returns the node that a rolling restart has failed over, or "".
 func takenOut(s cluster.Status) string {
-	last := s.LastReport
-	if last == nil || last.Type != cluster.GracefulFailoverType || last.Reason != RestartReason {
-		return ""
+	candidates := []string{s.RollingRestart.Node}
+	// A command or a manager before 1.3 doesn't record the node. The last report may then show it.
+	if last := s.LastReport; s.RollingRestart.Node == "" && last != nil &&
+		last.Type == cluster.GracefulFailoverType && last.Reason == RestartReason {
+		candidates = last.Nodes.Eject
 	}
 	for _, m := range s.Members {
-		if m.Membership == cluster.FailedOver && slices.Contains(last.Nodes.Eject, m.Name) {
+		if m.Membership == cluster.FailedOver && slices.Contains(candidates, m.Name) {
 			return m.Name
 		}
 	}

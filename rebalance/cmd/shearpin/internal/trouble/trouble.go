@@ -3,12 +3,12 @@
 package trouble
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -190,19 +190,26 @@ func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
 }
 
 // fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a
-// bucket, as engine 7.6 does with the files of 8.0. It has to match on text, because reports store
-// their causes only as strings.
+// bucket, as engine 7.6 does with the files of 8.0.
 func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
 	if last == nil {
 		return nil
 	}
-	for _, cause := range last.Cause {
-		if request, why, found := strings.Cut(cause, mcbp.StatusNotStored.Error()+": "); found &&
-			strings.Contains(request, mcbp.OpCreateBucket.String()) {
-			return []cluster.Remedy{{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}}
+	why := cmp.Or(last.LoadError, olderLoadError(last.Cause))
+	if why == "" {
+		return nil
+	}
+	return []cluster.Remedy{{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}}
+}
+
+// olderLoadError finds [cluster.Report].LoadError in the causes of a report from before 1.3.
+func olderLoadError(causes []string) string {
+	for _, cause := range causes {
+		if _, why, found := strings.Cut(cause, "CREATE_BUCKET vb 0: not stored (0x05): "); found {
+			return why
 		}
 	}
-	return nil
+	return ""
 }
 
 func (r *Report) add(found ...Finding) { r.Findings = append(r.Findings, found...) }

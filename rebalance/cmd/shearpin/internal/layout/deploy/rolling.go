@@ -240,7 +240,7 @@ func (r *roller) upgrade(h layout.Host) {
 func (r *roller) restart(h layout.Host) {
 	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
 	before, after := r.lacks(restarted), r.lacks(done)
-	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart()
+	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart(h)
 	r.settle(before, r.lacks(begunMarker(h)))
 	// A resumed run doesn't wait for the cluster to settle, because this node may be out of the
 	// map. So the next step checks the cluster again.
@@ -269,10 +269,13 @@ func (r *roller) restart(h layout.Host) {
 }
 
 // recordRestart makes the status show the restart, without the text of the operator's command.
-func (r *roller) recordRestart() string {
+func (r *roller) recordRestart(h layout.Host) string {
 	words := []string{"machines record-restart --unfinished"}
 	if r.Command != "" {
 		words = append(words, "--run")
+	}
+	if !r.InPlace {
+		words = append(words, "--node", h.Name)
 	}
 	return r.shearpin(strings.Join(append(words, r.switches()...), " "))
 }
