@@ -19,9 +19,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 // page opens the page with a token in its link. The test fails if it is ever loaded again.
@@ -160,6 +163,34 @@ func TestPageShowsAdviceForDeadNode(t *testing.T) {
 	assert.Contains(t, metrics.String(), `shearpin_node_failed_over{node="n1"} 1`, "alerts would go on, although the node was given up")
 	p.shows("#findings .finding", "Critical", "cannot accept durable writes")
 	assert.NotContains(t, value[string](p, `document.querySelector("#findings").textContent`), "With n1 down")
+}
+
+func TestThePageShowsThatClientsCannotWorkAndThatANodeDoesNotPersist(t *testing.T) {
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
+	engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: "n0", Addr: m.nodes[0].Addr()}, "orders")
+	require.NoError(t, err)
+	defer engine.Close()
+	m.nodes[2].SetDiskRate(kvnode.DiskStalled)
+	defer m.nodes[2].SetDiskRate(0)
+	orders := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{m.nodes[0].Addr()}})
+	defer orders.Close()
+	for i := range 50 {
+		_, err := orders.Set(t.Context(), fmt.Sprint(i), kv.Item{Value: []byte("unsaved")})
+		require.NoError(t, err)
+	}
+	require.EventuallyWithT(t, func(c *assert.CollectT) { // this takes a minute
+		assert.Equal(c, cluster.NodeNotPersisting, m.status().Nodes[2].Problem)
+	}, time.Minute+testTimeout, time.Second)
+	p.shows("#findings .finding", "Critical", "written none of its latest changes")
+	p.shows(".advice", "shearpin failover --graceful n2")
+	p.shows("#node-list", "up, not persisting")
+
+	require.NoError(t, engine.DisableTraffic(t.Context()))
+	p.shows("#findings .finding", "Critical", "n0: its engine refuses all writes")
+	p.shows(".advice", "shearpin janitor")
+	p.shows("#node-list", "clients fail: traffic")
+	p.readable("clients-fail")
 }
 
 // All nodes are up, and in a maintenance window the janitor reports nothing.

@@ -109,6 +109,12 @@ func TestTheStatusSaysHowToSaveWhatAnEngineDoesNotPersist(t *testing.T) {
 			require.NoError(t, err)
 			c.load()
 			c.follow(c.awaitProblem("written none of its latest changes"), cure)
+			if replicas > 0 {
+				text := c.awaitOutput("shearpin status", "failed over")
+				c.reads(text, advice.NotPersistingHandedOver("n2"))
+				assert.NotContains(t, text, cure.Command)
+				assert.NotContains(t, text, advice.BadDisk("n2").Text)
+			}
 			c.nodes[2].Kill()
 			c.requireDocuments()
 		})

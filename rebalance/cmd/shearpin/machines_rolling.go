@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/prometheus"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -134,7 +135,21 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 			fmt.Fprintln(s.err, note)
 		}
 	}
+	if !f.Script && !work.Force && !work.Abandon {
+		warnOfClientProblems(anyLeader.managerFlags, s)
+	}
 	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
+}
+
+// warnOfClientProblems prints the problems that the last wait of a plan ignores.
+func warnOfClientProblems(manager managerFlags, s streams) {
+	manager.ask(s, func(ctx context.Context, api *client.Client) error { // it prints its error, but the work is done anyway
+		status, err := api.Status(ctx)
+		for _, problem := range trouble.ClientProblems(status.ClientProblems) {
+			s.warn(problem.Text)
+		}
+		return err
+	})
 }
 
 // unusedSafeguards describes what init turns on for a new cluster, and an upgrade leaves off.
@@ -173,7 +188,14 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		return nil, fmt.Errorf("the folder has the machines %q, but the cluster has the nodes %q: "+
 			"finish adding or retiring machines first", hosts, members)
 	}
-	work.Leader = leadingHost(cluster.Hosts, status.Managers)
+	if stalled := notPersisting(status); len(stalled) > 0 && work.InPlace {
+		return nil, fmt.Errorf("a restart in place would lose the changes that %s only has in memory: "+
+			"shearpin status says how to save them", advice.And(stalled))
+	}
+	if err := checkCertificates(status, work); err != nil {
+		return nil, err
+	}
+	work.Leader, work.Ailing = leadingHost(cluster.Hosts, status.Managers), ailingNodes(status)
 	plan := deploy.For(cluster, dir).RollingPlan(work)
 	note := func(format string, args ...any) {
 		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
@@ -215,6 +237,14 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	}
 	if work.Package != "" {
 		status = ignoringFullCaches(status)
+	}
+	if len(work.Ailing) > 0 {
+		note("The status shows problems on %s. Such machines come first, and the others wait until those problems have ended.",
+			advice.And(work.Ailing))
+	}
+	status.ClientProblems = nil
+	for _, node := range work.Ailing {
+		status = ignoringStalledDisk(status, node)
 	}
 	if missing := whyUnsettled(status); len(missing) > 0 {
 		note("The cluster has not settled yet: %s.", strings.Join(missing, "; "))
@@ -280,7 +310,7 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 		for i := range status.Buckets {
 			status.Buckets[i].Map.Moving = 0
 		}
-		return false, whyUnsettled(status)
+		return false, whyUnsettled(ignoringStalledDisk(forTurn(status, node), node))
 	}
 	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
 }

@@ -172,3 +172,84 @@ func TestAnUpgradeNamesTheSafeguardsThatAreOff(t *testing.T) {
 	s.AutoFailover.HandOver, s.Buckets[0].Comparison = new(true), &rebalance.Comparison{}
 	assert.Empty(t, unusedSafeguards(s))
 }
+
+func lockedOut(kind rebalance.ProblemKind, nodes ...string) (all []rebalance.HealthProblem) {
+	for _, node := range nodes {
+		all = append(all, rebalance.HealthProblem{Kind: kind, Nodes: []string{node}, Text: node + " locks clients out"})
+	}
+	return all
+}
+
+func TestAProblemOfClientsDoesNotBlockItsOwnCure(t *testing.T) {
+	const connection, certificate = rebalance.ProblemConnection, rebalance.ProblemCertificate
+	management := []rebalance.HealthProblem{{Kind: certificate, Nodes: []string{"n1"}, IsManagement: true}}
+	for name, test := range map[string]struct {
+		problems []rebalance.HealthProblem
+		want     string
+	}{
+		"all nodes have it":              {lockedOut(connection, "n0", "n1", "n2"), ""},
+		"only n0 has it":                 {lockedOut(connection, "n0"), ""},
+		"an earlier restart caused it":   {lockedOut(connection, "n2"), "n2 locks clients out"},
+		"n2 has another one":             {append(lockedOut(connection, "n0"), lockedOut(rebalance.ProblemTraffic, "n2")...), "n2 locks clients out"},
+		"the management port has it":     {management, ""},
+		"n0 couldn't replicate any more": {lockedOut(certificate, "n0", "n2"), "n2 locks clients out"},
+	} {
+		_, status := settledCluster()
+		status.ClientProblems = test.problems
+		_, missing := handedOver(status, "n0")
+		assert.Equal(t, test.want, strings.Join(missing, "; "), name)
+
+		dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) { web.Answer(w, http.StatusOK, status) })
+		if test.want == "" {
+			wait := start("", "wait", "--healthy", "--turn", "n0", "--config", dir)
+			assert.Equal(t, exitComplete, wait.wait(t), name)
+		}
+		assert.Equal(t, exitComplete, start("", "wait", "--healthy", "--ignore-clients", "--config", dir).wait(t), name)
+	}
+}
+
+func TestANodeThatDoesNotPersistIsRestartedFirstAndOnlyAfterAHandover(t *testing.T) {
+	cluster, status := settledCluster()
+	status.Nodes[1].Problem, status.Nodes[1].Reason = rebalance.NodeNotPersisting, "it has written nothing"
+	status.Buckets[0].Map.AwaitingDisk = map[string]int{"n1": 3}
+	_, missing := handedOver(status, "n1")
+	assert.Empty(t, missing)
+	_, missing = handedOver(status, "n0")
+	assert.Contains(t, missing, "n1: it has written nothing")
+
+	plan, err := rollingPlan(cluster, "cluster", deploy.Rolling{}, status)
+	require.NoError(t, err)
+	assert.Regexp(t, `(?s)n1: fail over.*n0: fail over.*n2: fail over`, plan.String())
+	assert.NotContains(t, plan.String(), "has not settled")
+	_, err = rollingPlan(cluster, "cluster", deploy.Rolling{InPlace: true}, status)
+	require.ErrorContains(t, err, "would lose the changes that n1 only has in memory")
+
+	// The node may also stop persisting while a restart in place is under way.
+	dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) { web.Answer(w, http.StatusOK, status) })
+	assert.Equal(t, exitFailed, start("", "wait", "--healthy", "--turn", "n1", "--timeout", "200ms", "--config", dir).wait(t))
+}
+
+func TestRollingWorkBeginsWithTheNodesThatLockClientsOut(t *testing.T) {
+	cluster, status := settledCluster()
+	for order, nodes := range map[string][]string{"n2 n0 n1": {"n2"}, "n1 n0 n2": {"n1"}, "n0 n2 n1": {"n0", "n1", "n2"}} {
+		status.ClientProblems = lockedOut(rebalance.ProblemConnection, nodes...)
+		plan, err := rollingPlan(cluster, "cluster", deploy.Rolling{Package: "new.deb"}, status)
+		require.NoError(t, err)
+		assert.Regexp(t, "(?s)"+strings.ReplaceAll(order+" ", " ", ": install.*"), plan.String())
+	}
+}
+
+func TestRollingWorkIsRefusedIfReplicationsCouldNotReconnect(t *testing.T) {
+	cluster, status := settledCluster()
+	refusal := func(work deploy.Rolling, nodes ...string) error {
+		status.ClientProblems = lockedOut(rebalance.ProblemCertificate, nodes...)
+		_, err := rollingPlan(cluster, "cluster", work, status)
+		return err
+	}
+	for _, work := range []deploy.Rolling{{}, {Package: "new.deb"}, {Reboot: true}} {
+		require.ErrorContains(t, refusal(work, "n0", "n1", "n2"), "shearpin machines renew")
+	}
+	require.Error(t, refusal(deploy.Rolling{}, "n2"))
+	require.NoError(t, refusal(deploy.Rolling{Command: "install-certificate"}, "n2"), "the others' certificates still work")
+	require.NoError(t, refusal(deploy.Rolling{Abandon: true}, "n2"))
+}

@@ -31,7 +31,9 @@ type waitCommand struct {
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Print the unmet conditions every 10 s."`
 
-	IgnoreFullCaches bool `hidden:"" help:"Don't wait for caches that are out of memory."`
+	IgnoreFullCaches bool   `hidden:"" help:"Don't wait for caches that are out of memory."`
+	IgnoreClients    bool   `hidden:"" help:"Don't wait until new clients can work."`
+	Turn             string `hidden:"" placeholder:"NODE" help:"Don't wait for the problems that a restart of this node may cure."`
 
 	// also is a hook for other commands that wait. It returns additional unmet conditions.
 	also func(client.Status) []string
@@ -141,6 +143,12 @@ func (c *waitCommand) poll(
 	if c.IgnoreFullCaches {
 		status = ignoringFullCaches(status)
 	}
+	if c.IgnoreClients {
+		status.ClientProblems = nil
+	}
+	if c.Turn != "" {
+		status = forTurn(status, c.Turn)
+	}
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
@@ -168,7 +176,8 @@ func (c *waitCommand) poll(
 		}
 	}
 	if c.Settled {
-		missing = append(missing, whyUnsettled(status)...)
+		// A restart in place also waits with --healthy, which doesn't ignore the disk.
+		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {
 		missing = append(missing, c.also(status)...)

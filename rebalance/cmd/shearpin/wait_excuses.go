@@ -2,12 +2,16 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // A rolling restart or upgrade waits for a settled cluster, but it may itself be the cure for a
@@ -63,4 +67,78 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 		full = append(full, &buckets[i])
 	}
 	return full
+}
+
+// forTurn removes from a status the client problems that don't keep a node from taking its turn.
+//
+// As with permission to reboot, a kind of problem that the node has is excused on all nodes. Other
+// kinds still count, so that work which locks clients out stops after the first node. There are two
+// exceptions. The management port never counts, because it doesn't depend on the node. The
+// certificates of other engines always count: see [checkCertificates].
+func forTurn(status client.Status, node string) client.Status {
+	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
+	all := status.ClientProblems
+	status.ClientProblems = slices.DeleteFunc(slices.Clone(all), func(p rebalance.HealthProblem) bool {
+		isShared := slices.ContainsFunc(all, func(own rebalance.HealthProblem) bool { return isOwn(own) && own.Kind == p.Kind })
+		return p.IsManagement || isOwn(p) || (isShared && p.Kind != rebalance.ProblemCertificate)
+	})
+	return status
+}
+
+// ignoringStalledDisk removes from a status that a node has stopped writing to disk. That is only
+// safe if the node hands over before its engine stops, which saves the changes in its memory.
+func ignoringStalledDisk(status client.Status, node string) client.Status {
+	i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == node })
+	if i < 0 || status.Nodes[i].Problem != rebalance.NodeNotPersisting {
+		return status
+	}
+	status.Nodes, status.Buckets = slices.Clone(status.Nodes), slices.Clone(status.Buckets)
+	status.Nodes[i].Problem = ""
+	for j := range status.Buckets {
+		counts := &status.Buckets[j].Map
+		counts.AwaitingDisk = maps.Clone(counts.AwaitingDisk)
+		delete(counts.AwaitingDisk, node)
+	}
+	return status
+}
+
+// ailingNodes returns the nodes whose problems would keep other nodes from taking their turns, and
+// that a restart may cure.
+func ailingNodes(status client.Status) (nodes []string) {
+	for _, p := range status.ClientProblems {
+		if !p.IsManagement {
+			nodes = lists.Union(nodes, p.Nodes)
+		}
+	}
+	return lists.Union(nodes, notPersisting(status))
+}
+
+func notPersisting(status client.Status) (nodes []string) {
+	for _, n := range status.Nodes {
+		if n.Problem == rebalance.NodeNotPersisting {
+			nodes = append(nodes, n.Node)
+		}
+	}
+	return nodes
+}
+
+// checkCertificates refuses work that would stop replication for as long as engines have bad
+// certificates. Replications verify those certificates as clients do, so they only keep working
+// until they have to reconnect, which every restart of an engine or an agent causes.
+//
+// If only one engine has the problem, the operator's command or a reboot may cure it in time,
+// because that node comes first.
+func checkCertificates(status client.Status, work deploy.Rolling) error {
+	var nodes []string
+	for _, p := range status.ClientProblems {
+		if p.Kind == rebalance.ProblemCertificate && !p.IsManagement {
+			nodes = lists.Union(nodes, p.Nodes)
+		}
+	}
+	mayCure := len(nodes) == 1 && (work.Command != "" || work.Reboot)
+	if len(nodes) == 0 || mayCure || len(status.Members) == 1 {
+		return nil
+	}
+	return fmt.Errorf("no new connection can verify the engine's certificate on %s, so replication would stop after the first machine. "+
+		"Engines load a new certificate without a restart.\n%v", advice.And(nodes), advice.BadCertificates())
 }

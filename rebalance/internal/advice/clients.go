@@ -5,13 +5,15 @@ package advice
 // NoClientConnections is for engines whose client ports refuse or close new connections.
 func NoClientConnections(nodes []string) Advice {
 	return Advice{Text: "On " + And(nodes) + ", check that the engine listens on the node's address, that no firewall blocks it, " +
-		"and that it has connections left. Clients get max_connections minus system_connections, which are set in daemon.settings_file"}
+		"and that it has connections left. Clients get max_connections minus system_connections, which are set in daemon.settings_file. " +
+		"After a change there, reload the agent"}
 }
 
 // BadCertificates is for engines or a management port whose certificates clients can't accept.
 func BadCertificates() Advice {
 	return Advice{
-		"Replace the certificates, including an issuer that has expired. If init has made them, renew them",
+		"Replace the certificates, including an issuer that has expired. If init has made them, renew them, " +
+			"or use machines replace-ca if their CA has expired",
 		command("machines renew"),
 	}
 }
@@ -51,7 +53,13 @@ func NotPersisting(node string) Advice {
 func NotPersistingOnlyCopies(node string) Advice {
 	return Advice{
 		"The latest changes on " + node + " are only in its memory, and some have no replica, so don't restart its engine yet. " +
-			"First move its data to the other nodes",
+			"First move its data to other nodes, after adding one if it is the only node; then restart the engine, and add the node again",
 		command("rebalance --remove", node),
 	}
+}
+
+// NotPersistingHandedOver replaces [NotPersisting] once the node is in no bucket's map any more.
+func NotPersistingHandedOver(node string) Advice {
+	return Advice{Text: "No bucket depends on " + node + " any more, so restart its engine now. " +
+		"First look in the engine's log for why it stopped writing, and repair the disk if that was the cause"}
 }

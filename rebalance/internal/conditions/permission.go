@@ -37,7 +37,7 @@ var lasting = []cluster.WarningKind{
 // leaves two kinds of reason to package healing: other nodes' stops, and empty slots in the chains.
 // That package knows whether the caller itself has caused them, which the status doesn't show.
 func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
-	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s.ClientProblems)
+	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s)
 	if c.HasBegun {
 		s.State = cluster.Idle
 	}
@@ -78,12 +78,18 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 // excuseClientProblems returns the problems that still count against the caller. If the caller's
 // own node has a kind of problem, that kind is excused on all nodes. Otherwise, if all certificates
 // expired together, no machine could reboot to get a new one.
-func (c Caller) excuseClientProblems(problems []cluster.HealthProblem) []cluster.HealthProblem {
+//
+// Nothing counts once the caller is failed over, as it is at the end of its handover. Its own
+// problems are then no longer known, and its reboot takes nothing more from clients.
+func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
+	if slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.FailedOver }) {
+		return nil
+	}
 	isOwn := map[cluster.ProblemKind]bool{}
-	for _, p := range problems {
+	for _, p := range s.ClientProblems {
 		isOwn[p.Kind] = isOwn[p.Kind] || slices.Contains(p.Nodes, c.Node)
 	}
-	return slices.DeleteFunc(slices.Clone(problems), func(p cluster.HealthProblem) bool { return isOwn[p.Kind] })
+	return slices.DeleteFunc(slices.Clone(s.ClientProblems), func(p cluster.HealthProblem) bool { return isOwn[p.Kind] })
 }
 
 // warnings lists the problems that a status shows although the cluster may be settled.

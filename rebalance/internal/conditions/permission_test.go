@@ -64,19 +64,23 @@ func TestEverythingBlocksPermissionUnlessItIsExcused(t *testing.T) {
 		"clients can't use n0":  {lockedOut(kinds{"n0": certificate}), "xxx"},
 		"clients can't use it":  {lockedOut(kinds{"n1": certificate}), "---"},
 		"all have expired":      {lockedOut(kinds{"n0": certificate, "n1": certificate, "": certificate}), "---"},
-		"n0 has another cause":  {lockedOut(kinds{"n0": traffic, "n1": certificate}), "xxx"},
-		"the management port":   {lockedOut(kinds{"": cluster.ProblemManagement}), "xxx"},
-		"an expiry ahead":       {warn("n0", cluster.WarningCertificate), "---"},
-		"no route to n0":        {warn("n0", cluster.WarningUnchecked), "---"},
-		"a slow disk":           {warn("n0", cluster.WarningUnpersisted), "---"},
-		"a stopped flusher":     {func(s *status, _ *bucket) { s.Nodes[0].Problem = cluster.NodeNotPersisting }, "xxx"},
-		"an unreadable copy":    {unreadable("n0"), "xxx"},
-		"its own damaged file":  {unreadable("n1"), "---"},
-		"copies that differ":    {differ, "xxx"},
-		"an old loss":           {func(_ *status, b *bucket) { b.Losses = make([]cluster.PossibleLoss, 1) }, "---"},
-		"a lagging replica":     {func(_ *status, b *bucket) { b.Map.OutOfSync = 1 }, "xx-"},
-		"an imbalance":          {func(_ *status, b *bucket) { b.Map.Moving = 1 }, "x--"},
-		"too few nodes":         {func(_ *status, b *bucket) { b.Replicas, b.Map.Short, b.Map.Moving = 3, 4, 4 }, "---"},
+		"it has left for its reboot": {func(s *status, b *bucket) { // the port of a failed-over node isn't checked
+			lockedOut(kinds{"n0": certificate, "n10": certificate})(s, b)
+			s.Members[1].Membership = cluster.FailedOver
+		}, "---"},
+		"n0 has another cause": {lockedOut(kinds{"n0": traffic, "n1": certificate}), "xxx"},
+		"the management port":  {lockedOut(kinds{"": cluster.ProblemManagement}), "xxx"},
+		"an expiry ahead":      {warn("n0", cluster.WarningCertificate), "---"},
+		"no route to n0":       {warn("n0", cluster.WarningUnchecked), "---"},
+		"a slow disk":          {warn("n0", cluster.WarningUnpersisted), "---"},
+		"a stopped flusher":    {func(s *status, _ *bucket) { s.Nodes[0].Problem = cluster.NodeNotPersisting }, "xxx"},
+		"an unreadable copy":   {unreadable("n0"), "xxx"},
+		"its own damaged file": {unreadable("n1"), "---"},
+		"copies that differ":   {differ, "xxx"},
+		"an old loss":          {func(_ *status, b *bucket) { b.Losses = make([]cluster.PossibleLoss, 1) }, "---"},
+		"a lagging replica":    {func(_ *status, b *bucket) { b.Map.OutOfSync = 1 }, "xx-"},
+		"an imbalance":         {func(_ *status, b *bucket) { b.Map.Moving = 1 }, "x--"},
+		"too few nodes":        {func(_ *status, b *bucket) { b.Replicas, b.Map.Short, b.Map.Moving = 3, 4, 4 }, "---"},
 	} {
 		s, b := status{State: cluster.Idle}, bucket{Name: "orders", Replicas: 1, Checked: time.Unix(1, 0)}
 		for _, node := range []string{"n0", "n1", "n10"} {

@@ -529,7 +529,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeDiskFailing, Reason: n.Unreadable, Since: now}
 	}
 	if n.Stalled > 0 {
-		const reason = "it has written none of its latest changes to disk for over a minute, so a restart of its engine would lose them"
+		const reason = "it has written none of its latest changes to disk for over a minute"
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeNotPersisting, Reason: reason, Since: now}
 	}
 	if !n.crashes.since(now).IsZero() {

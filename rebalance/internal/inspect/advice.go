@@ -268,8 +268,10 @@ func adviceForMissingCopies(
 	default:
 		ways = remedies(advice.TooFewNodes(lists.Exclude(failedOver, full...)))
 	}
-	for _, node := range full {
-		ways = append(ways, cluster.Remedy(advice.BadDisk(node)))
+	for _, n := range statuses {
+		if slices.Contains(full, n.Node) && n.Problem != cluster.NodeNotPersisting { // adviceForStalledDisks covers the latter
+			ways = append(ways, cluster.Remedy(advice.BadDisk(n.Node)))
+		}
 	}
 	return ways
 }

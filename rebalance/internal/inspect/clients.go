@@ -109,9 +109,12 @@ func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures
 		hasOnlyCopy := func(doc store.BucketDoc) bool {
 			return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return slices.Equal(c.Members(), []string{n.Node}) })
 		}
-		if slices.ContainsFunc(docs, hasOnlyCopy) {
+		switch {
+		case len(catalog.InChains(docs, []string{n.Node})) == 0:
+			cures = append(cures, cluster.Remedy(advice.NotPersistingHandedOver(n.Node)))
+		case slices.ContainsFunc(docs, hasOnlyCopy):
 			cures = append(cures, cluster.Remedy(advice.NotPersistingOnlyCopies(n.Node)))
-		} else {
+		default:
 			cures = append(cures, cluster.Remedy(advice.NotPersisting(n.Node)))
 		}
 	}

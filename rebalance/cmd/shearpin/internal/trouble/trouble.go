@@ -239,7 +239,7 @@ func (r *Report) nodes(s cluster.Status) {
 		switch {
 		case failedOver[n.Node]:
 			level = Note
-		case n.State == cluster.NodeDown, n.Problem == cluster.NodeFull:
+		case n.State == cluster.NodeDown, n.Problem == cluster.NodeFull, n.Problem == cluster.NodeNotPersisting:
 			level = Critical
 		case n.State == cluster.NodeUnknown && n.Problem == "":
 			r.add(findingf(Warning, "%s has not answered yet", n.Node))

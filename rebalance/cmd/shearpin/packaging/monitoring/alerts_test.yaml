@@ -393,7 +393,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: A certificate expires within two weeks, or has expired
-              description: The label key says which one. Replace its file.
+              description: The label key names the chain, and shearpin status the certificate, which may be an issuer. Replace it.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
   - input_series:
       - {series: 'shearpin_auto_failover_count', values: 0x30 1x60}
@@ -651,3 +651,68 @@ tests:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 5m}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{}', value: 3}]}
       - {expr: 'count(ALERTS{alertstate="firing",alertname!="ShearpinNodeFailedOver"})', eval_time: 35m, exp_samples: [{labels: '{}', value: 4}]}
+  - input_series:
+      - {series: 'shearpin_client_problem{node="n1",kind="certificate"}', values: _x10 1 stale _x18 1x60}
+      - {series: 'shearpin_client_problem{kind="management"}', values: _x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinClientsCannotWork, eval_time: 10m}
+      - {alertname: ShearpinClientsCannotWork, eval_time: 12m}
+      - {alertname: ShearpinClientsCannotWork, eval_time: 29m}
+      - alertname: ShearpinClientsCannotWork
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1, kind: certificate}
+            exp_annotations:
+              summary: 'New clients cannot work on node n1: certificate'
+              description: Open connections may still work, but an application that starts now fails. shearpin status has the cause and the cure.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+          - exp_labels: {severity: critical, kind: management}
+            exp_annotations:
+              summary: 'New clients cannot work: management'
+              description: Open connections may still work, but an application that starts now fails. shearpin status has the cause and the cure.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+  - input_series:
+      - {series: 'shearpin_node_problem{node="n1",problem="not_persisting"}', values: _x10 1 stale _x18 1x60}
+      - {series: 'shearpin_node_problem{node="n2",problem="not_persisting"}', values: 1x90}
+      - {series: 'shearpin_node_failed_over{node="n2"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinNodeNotPersisting, eval_time: 10m}
+      - {alertname: ShearpinNodeNotPersisting, eval_time: 12m}
+      - {alertname: ShearpinNodeNotPersisting, eval_time: 29m}
+      - alertname: ShearpinNodeNotPersisting
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1, problem: not_persisting}
+            exp_annotations:
+              summary: Node n1 has stopped writing to disk
+              description: Its latest changes are only in memory, so don't restart its engine yet. shearpin status says how to save them.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+  - input_series:
+      - {series: 'shearpin_bucket_unpersisted_age_seconds{bucket="orders",node="n1"}', values: 0x10 299x18 300x60}
+      - {series: 'shearpin_bucket_unpersisted_age_seconds{bucket="orders",node="n2"}', values: 900x90}
+      - {series: 'shearpin_node_problem{node="n2",problem="not_persisting"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinChangesNotPersisted, eval_time: 12m}
+      - {alertname: ShearpinChangesNotPersisted, eval_time: 29m}
+      - alertname: ShearpinChangesNotPersisted
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, node: n1}
+            exp_annotations:
+              summary: Changes to orders have waited for the disk of node n1 for five minutes
+              description: A crash would lose them on that node. Its disk is too slow or full, or its engine has stopped writing this bucket.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+  - input_series:
+      - {series: 'shearpin_port_certificate_expiry_timestamp_seconds{node="n1",addr="db1:11207"}', values: 9999999x30 100000x60}
+      - {series: 'shearpin_certificate_expiry_timestamp_seconds', values: 9999999x60 100000x30}
+    alert_rule_test:
+      - {alertname: ShearpinPortCertificateExpires, eval_time: 29m}
+      - {alertname: ShearpinPortCertificateExpires, eval_time: 70m}
+      - alertname: ShearpinPortCertificateExpires
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, addr: 'db1:11207'}
+            exp_annotations:
+              summary: A certificate at db1:11207 expires within two weeks, or has expired
+              description: No new client can connect after that. shearpin status says which certificate of the chain it is.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes

@@ -38,6 +38,8 @@ type Rolling struct {
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
+	// Ailing are the hosts with problems that the work may cure, and that other hosts would wait for.
+	Ailing []string
 	// Marks are the names of the marker files in the [layout.Progress] folder, as fetched by
 	// [Planner.ProgressPlan].
 	Marks []string
@@ -101,8 +103,8 @@ func (r *Rolling) protectOtherWork(p *Plan) {
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
 // remaining splits hosts into those that still need the work and those that are done. In todo, the
-// host whose work was interrupted comes first, and the leader comes last, so that the leader
-// changes only once.
+// host whose work was interrupted comes first, and the ailing hosts come next. Otherwise the leader
+// comes last, so that the leader changes only once.
 func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 	var first, last []layout.Host
 	for _, h := range hosts {
@@ -117,7 +119,15 @@ func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 			todo = append(todo, h)
 		}
 	}
-	return slices.Concat(first, todo, last), done
+	var ailing, others []layout.Host
+	for _, h := range slices.Concat(todo, last) {
+		if slices.Contains(r.Ailing, h.Name) {
+			ailing = append(ailing, h)
+		} else {
+			others = append(others, h)
+		}
+	}
+	return slices.Concat(first, ailing, others), done
 }
 
 // roller builds the plan for rolling work.
@@ -167,7 +177,7 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	}
 	end := pl.clearMarks() + "; echo All machines are done."
 	if !r.Force { // or there may be no leader
-		r.settle()
+		r.settle("--ignore-clients") // or the work could never end while clients have a problem
 		end = r.recordEnd() + "; " + end
 	}
 	r.add("Record that all machines are done", locally(end))
@@ -226,7 +236,7 @@ func (r *roller) checkOrder(todo, done []layout.Host) {
 func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
-		r.settle(r.lacks(done))
+		r.settle("--turn "+h.Name, r.lacks(done))
 	}
 	command := "upgrade"
 	if r.Force {
@@ -241,11 +251,11 @@ func (r *roller) restart(h layout.Host) {
 	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart(h)
-	r.settle(before, r.lacks(begunMarker(h)))
+	r.settle("--turn "+h.Name, before, r.lacks(begunMarker(h)))
 	// A resumed run doesn't wait for the cluster to settle, because this node may be out of the
 	// map. So the next step checks the cluster again.
 	if r.InPlace {
-		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
+		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers --turn "+h.Name)+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
 	} else {
 		r.add(h.Name+": fail over gracefully",
@@ -293,12 +303,14 @@ func (r *roller) rebalanceWhenUp() string {
 	return r.wait("--idle --up") + "; confirm_lock; " + r.shearpin("rebalance")
 }
 
-func (r *roller) settle(conditions ...Condition) {
+// settle adds a step that waits for a settled cluster. The argument excuse is a flag that says which
+// problems don't count.
+func (r *roller) settle(excuse string, conditions ...Condition) {
 	flags := "--settled"
 	if r.Package != "" {
 		flags += " --ignore-full-caches"
 	}
-	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait(flags)), conditions...)
+	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait(flags+" "+excuse)), conditions...)
 }
 
 func (r *roller) shearpin(args string) string {

@@ -116,6 +116,29 @@ groups:
           summary: '{{ $labels.bucket }} may have lost acknowledged writes'
           description: shearpin status has the vbuckets and the time. shearpin buckets acknowledge-loss ends this alert.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
+      - alert: ShearpinClientsCannotWork
+        expr: shearpin_client_problem == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'New clients cannot work{{ with $labels.node }} on node {{ . }}{{ end }}: {{ $labels.kind }}'
+          description: Open connections may still work, but an application that starts now fails. shearpin status has the cause and the cure.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+      - alert: ShearpinNodeNotPersisting
+        expr: shearpin_node_problem{problem="not_persisting"} == 1 unless on (node) shearpin_node_failed_over
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Node {{ $labels.node }} has stopped writing to disk'
+          description: Its latest changes are only in memory, so don't restart its engine yet. shearpin status says how to save them.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+      - alert: ShearpinChangesNotPersisted
+        expr: shearpin_bucket_unpersisted_age_seconds >= 300 unless on (node) shearpin_node_problem{problem="not_persisting"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'Changes to {{ $labels.bucket }} have waited for the disk of node {{ $labels.node }} for five minutes'
+          description: A crash would lose them on that node. Its disk is too slow or full, or its engine has stopped writing this bucket.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
       - alert: ShearpinNodeFull
         expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m
@@ -330,7 +353,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A certificate expires within two weeks, or has expired
-          description: The label key says which one. Replace its file.
+          description: The label key names the chain, and shearpin status the certificate, which may be an issuer. Replace it.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+      # This covers engines whose files no agent knows. It is silent while the previous alert fires, which usually has the same cause.
+      - alert: ShearpinPortCertificateExpires
+        expr: |
+          shearpin_port_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless on () shearpin_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A certificate at {{ $labels.addr }} expires within two weeks, or has expired'
+          description: No new client can connect after that. shearpin status says which certificate of the chain it is.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
       - alert: ShearpinBackupTooOld
         expr: time() - shearpin_backup_completed_timestamp_seconds > 36 * 3600

@@ -22,12 +22,16 @@ export function showTrouble({ trouble: { findings, advice }, members, buckets, s
   return headline;
 }
 
-export function showNodes({ members, nodes, buckets }) {
+export function showNodes({ members, nodes, buckets, client_problems: clientProblems = [] }) {
   const statuses = new Map(nodes.map((node) => [node.node, node]));
   const copies = (node, kind) =>
     buckets.reduce((sum, { map }) => sum + (map.nodes && Object.hasOwn(map.nodes, node) ? map.nodes[node][kind] : 0), 0);
+  const clientBadges = (node) => {
+    const own = clientProblems.filter((problem) => !problem.management && problem.nodes?.includes(node));
+    return [...new Set(own.map(({ kind }) => kind))].map((kind) => [badge(`clients fail: ${kind}`, "critical"), " "]);
+  };
   const columns = [
-    ["State", (m, n) => [state(m, n), " ", h("span.muted", `since ${time(n.since)}`)]],
+    ["State", (m, n) => [state(m, n), " ", clientBadges(m.name), h("span.muted", `since ${time(n.since)}`)]],
     ["Address", (m) => m.addr],
     members.some((m) => m.group) && ["Group", (m) => name(m.group)],
     ["Active + replica", (m) => `${number(copies(m.name, "active"))} + ${number(copies(m.name, "replica"))}`],
@@ -91,7 +95,7 @@ const badge = (text, level) => h(`span.badge.${level}`, text);
 function state({ membership }, { state, problem }) {
   const text = problem ? `${state}, ${problem.replaceAll("_", " ")}` : state;
   if (membership !== "active") return badge(`${membership}; ${text}`, "note");
-  return badge(text, state === "down" ? "critical" : problem || state === "unknown" ? "warning" : "fine");
+  return badge(text, state === "down" || problem === "not_persisting" ? "critical" : problem || state === "unknown" ? "warning" : "fine");
 }
 
 const memory = ({ used_bytes: used, quota_bytes: quota }) =>
