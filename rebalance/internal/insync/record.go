@@ -193,8 +193,7 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 		t.traces[name] = record.branchSummary
 		t.savedUntil[name] = record.Until
 		t.silent[name] = record.Silent
-		t.node(name).
-			goneAtHandover = record.Silent
+		t.node(name).goneAtHandover = record.Silent
 		if record.Load == nil {
 			continue
 		}
