@@ -17,8 +17,9 @@ const ReasonKey = "reason"
 // IncompleteHeader marks an incomplete response. Its value is the reason, as a quoted ASCII string.
 const IncompleteHeader = "Shearpin-Incomplete"
 
-// WarningHeader says that the store's format has risen during a request, even one that has failed.
-// Its value is a sentence in ASCII.
+// WarningHeader is set on a response if the store's format was raised while the request ran, so
+// that older releases can no longer open the store. It can be set even if the request has failed.
+// Its value is the warning, as a sentence in ASCII.
 const WarningHeader = "Shearpin-Warning"
 
 // Current can be used in place of an ID to refer to the running rebalance.
@@ -42,25 +43,29 @@ type RebalanceRequest struct {
 	Remove []string `json:"remove,omitempty"`
 	// Buckets are the buckets to rebalance, in this order; empty means all.
 	Buckets []string `json:"buckets,omitempty"`
-	// Plan is executed as it is. It can only be combined with Force and AllowExpiry.
+	// Plan is a plan to execute exactly as given, instead of computing a new one. It can only be
+	// combined with Force and AllowExpiry.
 	Plan *cluster.Plan `json:"plan,omitempty"`
 	// Force starts the rebalance even if nodes lack memory or disk space for their new copies.
 	Force bool `json:"force,omitempty"`
-	// RebuildOnly only builds the missing replicas, on the nodes that already have copies. It can
-	// only be combined with Buckets and Force, and can't be planned.
+	// RebuildOnly builds the missing replicas on the nodes that already have copies, and moves
+	// nothing else. It can only be combined with Buckets and Force, and a request for a plan
+	// doesn't accept it.
 	RebuildOnly bool `json:"rebuild_only,omitempty"`
-	// AllowExpiry accepts that moves let documents expire early, in buckets whose default
-	// collection outlives the bucket's maximum TTL.
+	// AllowExpiry accepts that the moves make documents expire early. That happens in a bucket
+	// whose default collection has a higher maximum TTL than the bucket itself, because new copies
+	// apply the bucket's limit to that collection's older documents.
 	AllowExpiry bool `json:"allow_expiry,omitempty"`
 }
 
 // Started holds the ID of a new rebalance.
 type Started struct {
 	ID string `json:"id"`
-	// Resumes means that if this manager is lost, the next one resumes the rebalance, which can
-	// still be found under this ID.
+	// Resumes means that the rebalance survives the loss of this manager: the next manager resumes
+	// it, and it can still be found under this ID.
 	Resumes bool `json:"resumes,omitempty"`
-	// Warning is as in [cluster.Plan]. Since 0.9.
+	// Warning has a line for each bucket that will be left with too few copies, and says which
+	// writes will fail. Since 0.9.
 	Warning string `json:"warning,omitempty"`
 }
 
@@ -87,7 +92,8 @@ type Bucket struct {
 	// Kind is persistent or ephemeral. Without it, an existing bucket keeps its kind, and a new one
 	// is persistent.
 	Kind cluster.BucketKind `json:"kind,omitempty"`
-	// Backend is empty for Couchstore, or magma, which is untested.
+	// Backend selects the storage backend. Leave it empty for Couchstore. The other value is magma,
+	// which is untested.
 	Backend string `json:"backend,omitempty"`
 
 	cluster.BucketSettings
@@ -120,7 +126,7 @@ type Promotion struct {
 	Node string `json:"node"`
 }
 
-// Janitor is the result of a janitor run.
+// Janitor is the result of a run of the janitor, which checks and repairs all buckets.
 type Janitor struct {
 	cluster.JanitorReport
 	// Problems describes, for each bucket, what could not be repaired.
@@ -153,17 +159,18 @@ type Failover struct {
 // AddBack is the body of a request to add a failed-over node back. It says whether the node's
 // diverged copies may be deleted, and how long to wait for the node.
 type AddBack struct {
-	// DiscardDiverged lets the next rebalance delete copies with data that their active lacks.
+	// DiscardDiverged lets the next rebalance delete the node's diverged copies. A copy has
+	// diverged if it has changes that the active copy of its vbucket lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// WaitSeconds is how long to wait until the node answers, is added back, and is ready. If it is
-	// 0, a node that does not answer is refused at once.
+	// WaitSeconds is the total time to wait for the node to answer, to be added back, and to become
+	// ready. If it is 0, a node that does not answer is refused at once.
 	WaitSeconds float64 `json:"wait_s,omitempty"`
 }
 
 // AddedBack is the result of adding a node back.
 type AddedBack struct {
-	// Was is the node's previous membership. For a node that was active already, only
-	// DiscardDiverged is applied.
+	// Was is the node's membership before the request. If the node was already active, the request
+	// has only applied DiscardDiverged.
 	Was cluster.Membership `json:"was,omitempty"`
 	// DiscardDiverged means that the next rebalance may delete copies with data that
 	// their active lacks.
@@ -186,8 +193,8 @@ type Maintenance struct {
 	*cluster.Maintenance
 }
 
-// Adopt is the body of a request to adopt a bucket's map from its nodes. It names the nodes that do
-// not have to answer.
+// Adopt is the body of a request to copy a bucket's map from its nodes into the store. Without
+// lists the nodes that don't have to answer.
 type Adopt struct {
 	Without []string `json:"without,omitempty"`
 }
@@ -206,12 +213,13 @@ type Status struct {
 	Configuration Configuration `json:"configuration"`
 	// Managers is nil unless the store is in etcd.
 	Managers *Managers `json:"managers,omitempty"`
-	// Release is the version of the manager, such as "shearpin 0.8". It is empty before 0.8.
+	// Release is the version of the manager, such as "shearpin 0.8". It is empty if the manager is
+	// older than 0.8.
 	Release string `json:"release,omitempty"`
 }
 
-// Managers describes the managers of a cluster, and their etcd. The leader checks them
-// every two seconds.
+// Managers describes the managers of a cluster, and the etcd cluster that holds their store. The
+// leader checks both every two seconds.
 type Managers struct {
 	// Age is the time since the leader's latest check began. Older releases leave it out.
 	Age time.Duration `json:"age_ns,omitempty"`
@@ -231,7 +239,7 @@ type Managers struct {
 	// EmptyStore means that the store has no buckets and all agents reject this manager, so the
 	// cluster may already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
-	// LostButAnswering are the nodes that a recovery has declared lost in the last 30 days, but
+	// LostButAnswering lists the nodes that a recovery has declared lost in the last 30 days, but
 	// whose addresses accept connections.
 	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
 	// Strays are managers that are running, but don't belong to the cluster. They are not in
@@ -242,7 +250,8 @@ type Managers struct {
 // StrayManager is a manager that was retired, or that the leader's configuration doesn't list.
 type StrayManager struct {
 	Name string `json:"name"`
-	// ClaimedURL is the URL that the manager reports for itself. Don't send a token there.
+	// ClaimedURL is the URL that the manager reports for itself. The leader's configuration doesn't
+	// vouch for that URL, so don't send a token to it.
 	ClaimedURL string `json:"claimed_url,omitempty"`
 	// Reason says why the manager doesn't belong to the cluster.
 	Reason string `json:"reason"`
@@ -256,8 +265,9 @@ type Manager struct {
 	URL string `json:"url,omitempty"`
 	// Unfit is the reason why this manager can't act as leader, such as an expired certificate.
 	Unfit string `json:"unfit,omitempty"`
-	// Differs lists the cluster-wide keys, separated by commas, in which a standby's configuration
-	// differs from the leader's. Standbys before 0.8 are not compared.
+	// Differs lists the configuration keys that should be the same on all managers, but have
+	// different values on this standby and on the leader. The keys are separated by commas.
+	// Standbys older than 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
 	// Unverified means that the cluster has retired managers, and this standby's release is too old
 	// to prove that the standby is not one of them.
@@ -275,7 +285,7 @@ type EtcdMember struct {
 	Outdated bool   `json:"outdated,omitempty"`
 }
 
-// Configuration is the manager's configuration file.
+// Configuration describes the manager's configuration file, and how far it is in effect.
 type Configuration struct {
 	File string `json:"file"`
 	// Read is when the configuration in force was read.
@@ -289,17 +299,18 @@ type Configuration struct {
 	// Certificates has the same certificates as Expiring, followed by those of the standbys and of
 	// etcd's members. Since 1.3.
 	Certificates []ManagerCertificate `json:"certificates,omitempty"`
-	// Restart are the keys that have changed since the manager was started and need a restart.
+	// Restart lists the keys that have changed since the manager was started, and only take effect
+	// when it restarts.
 	Restart []string `json:"restart,omitempty"`
-	// Missing are buckets that the manager has yet to create.
+	// Missing lists the configured buckets that the manager has yet to create.
 	Missing []MissingBucket `json:"missing_buckets,omitempty"`
 	// Differences lists where the cluster differs from the configuration.
 	Differences []Difference `json:"differences,omitempty"`
 }
 
 // ManagerCertificate is a chain of certificates that a manager depends on, and that has expired or
-// will expire within two weeks. The chain that a member of etcd presents has a Key such as
-// etcd.endpoints[0].certificate.
+// will expire within two weeks. If the chain is one that an etcd member presents, Key names that
+// member's endpoint, as in etcd.endpoints[0].certificate.
 type ManagerCertificate struct {
 	cluster.CertificateExpiry
 	// Manager is the name of the manager. It is empty if the store isn't in etcd.
@@ -326,8 +337,8 @@ func (b MissingBucket) String() string {
 
 // Difference is one setting in which a cluster differs from its configuration.
 type Difference struct {
-	// Field is the key, such as nodes[2].addr, and Line its line in the file. Name is
-	// the node or bucket.
+	// Field is the configuration key, such as nodes[2].addr, and Line is its line in the file. Name
+	// is the node or bucket that the setting belongs to.
 	Field string `json:"field"`
 	Line  int    `json:"line,omitempty"`
 	Name  string `json:"name"`
@@ -348,7 +359,8 @@ type Reloaded struct {
 	// Errors are the changes that could not be applied, such as adding a node that belongs to
 	// another cluster.
 	Errors []string `json:"errors,omitempty"`
-	// Leader is the manager that has read its file, if there may be standbys. Since 1.0.
+	// Leader is the name of the manager that has reloaded. It is only set if the store is in etcd,
+	// where there may also be standbys, each with its own file. Since 1.0.
 	Leader string `json:"leader,omitempty"`
 }
 
@@ -391,8 +403,8 @@ type Problem struct {
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Leader is the URL of the manager that leads, if a standby knows it.
 	Leader string `json:"leader,omitempty"`
-	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader. For a manager
-	// before 1.3, this package fills it in.
+	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader. Managers older
+	// than 1.3 don't send it, so the Go client derives it from their Text.
 	Obstacle string `json:"obstacle,omitempty"`
 	// Field and Value identify the invalid part of the request. Field is "path" if the manager has
 	// no such route.

@@ -25,11 +25,12 @@ import (
 // Client talks to one manager, or to the leader among several. Safe for concurrent use.
 type Client struct {
 	managers []manager
-	// last selects the manager that was asked last.
+	// last, modulo the number of managers, is the index of the manager to ask first. It advances
+	// whenever that manager is down or isn't the leader.
 	last *atomic.Int64
 	// reason is sent with every request.
 	reason string
-	// warn is from [Client.WithWarnings], or nil.
+	// warn is the callback that was passed to [Client.WithWarnings], or nil.
 	warn func(warning string)
 }
 
@@ -65,7 +66,8 @@ func (e *UnreachableError) Error() string {
 		return text
 	}
 	why := e.Err
-	if errno := syscall.Errno(0); errors.As(why, &errno) { // the other layers repeat the address
+	// Show only the errno, because the errors that wrap it would repeat the address.
+	if errno := syscall.Errno(0); errors.As(why, &errno) {
 		why = errno
 	}
 	return fmt.Sprintf("no manager answers at %s: %v", e.Where, why)
@@ -127,7 +129,7 @@ func (c *Client) WithReason(reason string) *Client {
 }
 
 // WithWarnings returns a client that shares c's connections, and calls warn for each response with
-// a [WarningHeader]. With nil, warnings are ignored, as they are by default.
+// a [WarningHeader]. If warn is nil, warnings are ignored, as they are by default.
 func (c *Client) WithWarnings(warn func(warning string)) *Client {
 	with := *c
 	with.warn = warn
@@ -141,8 +143,9 @@ func (c *Client) Close() {
 	}
 }
 
-// Do sends any request, such as one that only a newer manager supports. It decodes the response
-// into out, unless out is nil.
+// Do sends any request, such as one that only a newer manager supports. The path must be complete,
+// including [Prefix]. The argument in is sent as the JSON body, and the response is decoded into
+// out. Either may be nil.
 func (c *Client) Do(ctx context.Context, method, path string, in, out any) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+silenceTimeout, errSilent)
 	defer cancel()
@@ -196,8 +199,11 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 const livenessTimeout = 2 * time.Second
 
 // send sends a request and returns the response if it is successful. The caller closes its body.
-// With several managers, send only moves on to the next one after a failed liveness check, or a
-// refusal by a standby, which does not act on the request. So no request is carried out twice.
+//
+// With several managers, send checks that a manager is alive before it sends the request there. It
+// only moves on to the next manager if that check fails, or if the manager refuses the request
+// because it is a standby. In both cases the request has had no effect, so no request is carried
+// out twice.
 func (c *Client) send(ctx context.Context, method, path string, in any) (*http.Response, error) {
 	names, _, _ := strings.Cut(path, "?")
 	switch {
@@ -210,7 +216,8 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 		return c.ask(ctx, c.managers[0], method, path, in)
 	}
 	for _, m := range c.managers {
-		resolve.System.Check(ctx, m.where) // so that slow lookups overlap
+		// Start all name lookups now, so that slow ones run in parallel.
+		resolve.System.Check(ctx, m.where)
 	}
 	var errs []error
 	for range c.managers {
@@ -310,8 +317,8 @@ func refusal(answer *http.Response, where string) error {
 	return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
 }
 
-// completeOlderProblem sets the fields that a manager before 1.3 leaves out, from the texts that
-// those releases use.
+// completeOlderProblem fills in the fields that managers older than 1.3 don't send. It recognizes
+// the cases by the message texts of those releases.
 func completeOlderProblem(p *Problem, r *http.Request) {
 	switch {
 	case p.Field == "" && p.Text == "there is no "+r.Method+" "+r.URL.Path:

@@ -11,7 +11,8 @@ import (
 type CollectionEdit struct {
 	// Name includes the scope, as in shop.carts.
 	Name string `json:"name"`
-	// MaxTTL is required. 0 means the bucket's limit, and -1 means none at all.
+	// MaxTTL is the collection's maximum TTL in seconds, and is required. 0 means that the bucket's
+	// limit applies, and -1 means that there is no limit at all.
 	MaxTTL *int64 `json:"max_ttl_seconds"`
 }
 
@@ -19,7 +20,7 @@ type CollectionEdit struct {
 type CollectionDeletion struct {
 	// Name is a scope such as shop, or a collection such as shop.carts.
 	Name string `json:"name"`
-	// Confirm accepts the loss of its documents.
+	// Confirm accepts that all documents in the scope or collection are deleted.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
@@ -29,7 +30,8 @@ func (c *Client) Collections(ctx context.Context, bucket string) ([]cluster.Scop
 	return call[[]cluster.Scope](ctx, c, http.MethodGet, path("/buckets", bucket, "collections"), nil)
 }
 
-// CreateCollection creates a collection in an existing scope, or a scope if the name has no dot.
+// CreateCollection creates a collection, such as shop.carts, in an existing scope. If the name has
+// no dot, it creates a scope instead.
 func (c *Client) CreateCollection(ctx context.Context, bucket string, collection cluster.Collection) (cluster.CollectionChange, error) {
 	return call[cluster.CollectionChange](ctx, c, http.MethodPost, path("/buckets", bucket, "collections"), collection)
 }

@@ -34,8 +34,9 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 }
 
 // FollowOn is like [Client.Follow], for a rebalance that survives the loss of its manager. If the
-// manager is lost, FollowOn calls the function waiting, unless it is nil, and then waits for the
-// next manager to resume the rebalance. Use it instead of Follow if [Started].Resumes is set.
+// manager is lost, FollowOn waits for the next manager to resume the rebalance, and yields an error
+// if no manager answers for five minutes. The callback waiting, which may be nil, is called with
+// the cause once per outage. Use FollowOn instead of Follow if [Started].Resumes is set.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		answered, notified := time.Now(), false
@@ -79,13 +80,15 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 	}
 }
 
-// isTemporary reports whether a refusal is temporary.
+// isTemporary reports whether a refusal may be due to a change of leader, so that the request is
+// worth repeating.
 func isTemporary(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
 // reportUnlessPending returns the last report of an interrupted rebalance, or nil if the rebalance
-// will be resumed. Each manager that has resumed it has written a report under another ID.
+// will be resumed. A resumed rebalance is reported under a new ID, so the function also looks for
+// reports whose RetryOf is id.
 func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err
@@ -99,5 +102,6 @@ func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.R
 			return &report, nil
 		}
 	}
-	return c.Report(ctx, id) // for the manager's own error
+	// There is no such report. Ask for it anyway, so that the caller gets the manager's own error.
+	return c.Report(ctx, id)
 }

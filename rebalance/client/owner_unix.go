@@ -10,8 +10,9 @@ import (
 	"syscall"
 )
 
-// ownerOf returns the owner of a file, or of the folder that denies us access to it. It returns ""
-// if that is unknown.
+// ownerOf returns the name of a file's owner, or "" if that is unknown. If the file can't be
+// examined, usually because a folder above it denies us access, ownerOf returns the owner of the
+// nearest folder that can be examined.
 func ownerOf(path string) string {
 	path, err := filepath.Abs(path)
 	if err != nil {

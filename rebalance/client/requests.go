@@ -29,7 +29,7 @@ func get[T any](ctx context.Context, c *Client, path string) (T, error) {
 	return call[T](ctx, c, http.MethodGet, path, nil)
 }
 
-// path appends names to the path of a collection.
+// path builds a URL path from a base such as /nodes, by appending each name as an escaped segment.
 func path(collection string, names ...string) string {
 	for _, name := range names {
 		collection += "/" + url.PathEscape(name)
@@ -73,8 +73,8 @@ func (c *Client) Events(ctx context.Context, since uint64, follow bool) iter.Seq
 	return stream[cluster.LoggedEvent](ctx, c, fmt.Sprintf("/events?since=%d&follow=%t", since, follow))
 }
 
-// Diagnostics writes one part of a bug report to w. part is configuration, engines, goroutines,
-// log, nodes, replications or version.
+// Diagnostics writes one part of a bug report to w. The name of the part is one of configuration,
+// engines, goroutines, log, nodes, replications or version.
 func (c *Client) Diagnostics(ctx context.Context, part string, w io.Writer) error {
 	return c.Copy(ctx, Prefix+path("/diagnostics", part), w)
 }
@@ -114,7 +114,7 @@ func (c *Client) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) (cl
 	return call[cluster.Users](ctx, c, http.MethodPatch, "/users", saved)
 }
 
-// Janitor checks and repairs all buckets now.
+// Janitor runs the janitor at once, which checks and repairs all buckets.
 func (c *Client) Janitor(ctx context.Context) (Janitor, error) {
 	return call[Janitor](ctx, c, http.MethodPost, "/janitor", nil)
 }
@@ -125,7 +125,7 @@ func (c *Client) Maintenance(ctx context.Context) (Maintenance, error) {
 }
 
 // StartMaintenance starts a maintenance window, during which the manager takes no automatic action.
-// length counts from now, and is at most a week.
+// The window's length counts from now, and is at most a week.
 func (c *Client) StartMaintenance(ctx context.Context, length time.Duration) (Maintenance, error) {
 	return call[Maintenance](ctx, c, http.MethodPut, "/maintenance", MaintenanceRequest{For: cluster.Seconds(length.Seconds())})
 }
@@ -189,7 +189,8 @@ func (c *Client) SetThrottle(ctx context.Context, throttle cluster.Throttle) (cl
 	return call[cluster.Throttle](ctx, c, http.MethodPut, "/throttle", throttle)
 }
 
-// EditThrottle is like [Client.SetThrottle], but only replaces the limits that edit has. Since 1.2.
+// EditThrottle is like [Client.SetThrottle], but only replaces the limits that are set in the edit.
+// Since 1.2.
 func (c *Client) EditThrottle(ctx context.Context, edit ThrottleEdit) (cluster.Throttle, error) {
 	return call[cluster.Throttle](ctx, c, http.MethodPatch, "/throttle", edit)
 }
@@ -221,7 +222,8 @@ func (c *Client) EditNode(ctx context.Context, name string, edit cluster.NodeEdi
 	return call[cluster.Member](ctx, c, http.MethodPatch, path("/nodes", name), edit)
 }
 
-// EditNodes changes several nodes at once, by name, so that they can exchange their addresses.
+// EditNodes changes several nodes in one step, which allows two nodes to swap their addresses. The
+// edits are keyed by node name.
 func (c *Client) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) ([]cluster.Member, error) {
 	return call[[]cluster.Member](ctx, c, http.MethodPatch, "/nodes", edits)
 }
@@ -252,8 +254,8 @@ func (c *Client) RemoveUser(ctx context.Context, name string) (cluster.Users, er
 	return call[cluster.Users](ctx, c, http.MethodDelete, path("/users", name), nil)
 }
 
-// Failover fails over nodes, and makes copies on other nodes active. The answer says
-// what was left undone.
+// Failover fails over nodes, and makes copies on other nodes active. The answer lists any steps
+// that could not be completed.
 func (c *Client) Failover(ctx context.Context, request cluster.FailoverRequest) (Failover, error) {
 	return call[Failover](ctx, c, http.MethodPost, "/failover", request)
 }
@@ -300,7 +302,8 @@ func (c *Client) CancelRebuild(ctx context.Context) (cluster.AutoFailover, error
 	return call[cluster.AutoFailover](ctx, c, http.MethodDelete, "/auto-failover/rebuild", nil)
 }
 
-// Incidents returns the last automatic failovers and refusals, newest first.
+// Incidents returns the latest automatic failovers, including those that the manager refused to
+// carry out, newest first.
 func (c *Client) Incidents(ctx context.Context) ([]cluster.Incident, error) {
 	return get[[]cluster.Incident](ctx, c, "/auto-failover/incidents")
 }
@@ -327,14 +330,14 @@ func (c *Client) EditBucket(ctx context.Context, bucket string, edit cluster.Buc
 	return call[cluster.BucketChange](ctx, c, http.MethodPatch, path("/buckets", bucket), edit)
 }
 
-// CheckBucketEdit returns the warnings about an edit. Nothing changes. It needs a manager of
-// release 0.9 or later.
+// CheckBucketEdit returns the warnings that an edit would cause, without applying the edit. It
+// needs a manager of release 0.9 or later.
 func (c *Client) CheckBucketEdit(ctx context.Context, bucket string, edit cluster.BucketEdit) (cluster.BucketChange, error) {
 	return call[cluster.BucketChange](ctx, c, http.MethodPost, path("/buckets", bucket, "check"), edit)
 }
 
-// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
-// returns them.
+// AcknowledgeLosses clears a bucket's record of changes that may have been lost, so that the status
+// and the metrics no longer show it. It returns the entries that it has cleared.
 func (c *Client) AcknowledgeLosses(ctx context.Context, bucket string) ([]cluster.PossibleLoss, error) {
 	return call[[]cluster.PossibleLoss](ctx, c, http.MethodDelete, path("/buckets", bucket, "losses"), nil)
 }

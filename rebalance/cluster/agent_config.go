@@ -24,16 +24,17 @@ type AgentConfig struct {
 	// whose connections applications can't use up.
 	Local string
 	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, a
-	// newly started engine only counts as up once it completes a handshake on that port. Local
-	// can't show this, because it answers even if the engine has no certificate yet.
+	// newly started engine only counts as up once it completes a handshake on that port. A check of
+	// the address in Local isn't enough, because that port answers even if the engine has no
+	// certificate yet.
 	LocalTLS string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent
 	// reports the machine's memory, and the free space of the disks that hold the buckets. That
 	// needs Linux.
 	//
 	// If the folder contains a file daemon.lock, the engine's process must hold an exclusive flock
-	// on it, as it does under "shearpin engine". A free lock then proves that the engine has exited
-	// and its ephemeral copies are gone.
+	// on it, as it does under "shearpin engine". If nobody holds the lock, the agent takes that as
+	// proof that the engine has exited and its ephemeral copies are gone.
 	EngineFolder string
 	// Listen is the host:port at which managers reach the agent. Port 0 picks a free one.
 	Listen string
@@ -41,9 +42,11 @@ type AgentConfig struct {
 	// in-memory one for tests. The agent closes it, even if it fails to start.
 	Listener net.Listener
 	// Peers returns the agent's certificate and the CA that must have signed the managers'
-	// certificates. It is called for each connection. If Peers is nil, the agent uses neither TLS
-	// nor passwords. It then listens only on a unix socket given as Listener, or on a loopback
-	// address, where any local user can send it commands.
+	// certificates. It is called for each connection.
+	//
+	// If Peers is nil, the agent uses neither TLS nor passwords. For safety, it then only accepts
+	// two places to listen: a unix socket given as Listener, or a loopback address. On a loopback
+	// address, any local user can send it commands.
 	Peers func() (*tls.Config, error)
 	// State is the file in which the agent records its cluster and its current manager, so that it
 	// still refuses a replaced manager after a restart. The file also prevents a second agent for
@@ -74,10 +77,10 @@ type AgentConfig struct {
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
 	// AfterAdmission is called when the agent has enabled a bucket's traffic, before the manager
-	// learns of it. Until traffic is enabled, a restarted engine serves reads, touches and
-	// deletions from copies that may be outdated. A program that blocks applications for that
-	// reason can admit them in this callback. Calls may overlap, and a call is lost if the agent
-	// dies at that moment. AfterAdmission may be nil.
+	// learns of it. Until traffic is enabled, a restarted engine already serves reads, touches and
+	// deletions, although its copies may be outdated. A program may prevent that by keeping
+	// applications away from the engine, and can use this callback to let them in again. Calls may
+	// overlap, and a call is lost if the agent dies at that moment. AfterAdmission may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 	// Expiries returns when the certificates on the agent's machine expire, so that the manager's
 	// status can warn of that. It is called every few seconds, and must not block. It may be nil.
@@ -91,7 +94,8 @@ type AgentConfig struct {
 	// Log gets one line per state change; nil discards them. Its handler must not block, because
 	// the work that logs a line waits for it.
 	Log *slog.Logger
-	// Metrics registers the metrics of docs/monitoring.md while the agent is open; nil means none.
+	// Metrics is where the agent registers the metrics of docs/monitoring.md while it is open. If
+	// it is nil, none are registered.
 	Metrics prometheus.Registerer
 }
 

@@ -7,7 +7,8 @@ type NodeMachine struct {
 	// unknown.
 	MemoryBytes    uint64 `json:"memory_bytes"`
 	AvailableBytes uint64 `json:"available_bytes"`
-	// ClockOffset is the minimum by which the machine's clock differs from the manager's. It is
+	// ClockOffset is how far the machine's clock differs from the manager's. It is a lower bound,
+	// because the measurement can't be more precise than the round trip to the agent. It is
 	// positive if the machine's clock is ahead, and negative if it is behind.
 	ClockOffset Seconds `json:"clock_offset_s"`
 }
@@ -28,10 +29,12 @@ type ConnectionPool struct {
 
 // NodeWarning is something that needs attention on a node that still works.
 type NodeWarning struct {
-	// Node is only empty for a warning about the management port of a manager without a node.
+	// Node is the node that the warning is about. It is only empty if the warning concerns the
+	// management port of a manager that has no node on its machine.
 	Node string      `json:"node"`
 	Kind WarningKind `json:"kind"`
-	// Subkind narrows down some kinds, and is empty for the others. Since 1.3.
+	// Subkind distinguishes cases within a Kind, such as [WarningOpenFiles]. It is empty for most
+	// warnings. Since 1.3.
 	Subkind WarningKind `json:"subkind,omitempty"`
 	// Fingerprint is only set for a WarningCertificate. It identifies the certificate, as in
 	// [CertificateExpiry]. Since 1.3.
@@ -64,22 +67,24 @@ const (
 	WarningEngine WarningKind = "engine"
 	// WarningCompaction means that files keep growing, because their compactions fail. Since 1.1.
 	WarningCompaction WarningKind = "compaction"
-	// WarningFile means that an engine can't load a bucket, and has a copy of it that was found
-	// faulty before. Since 1.1.
+	// WarningFile means that the node's engine hasn't finished loading its buckets, and that a
+	// damaged file may be the cause: some of the node's vbucket copies were found unreadable or
+	// wrong earlier. Since 1.1.
 	WarningFile WarningKind = "file"
 	// WarningConfiguration means that the node's agent or engine has refused its configuration, or
-	// that the engine may open too few files for it.
+	// that the engine's limit on open files is too low for that configuration.
 	WarningConfiguration WarningKind = "configuration"
-	// WarningOpenFiles is the Subkind of a WarningConfiguration that is about open files. Since
-	// 1.3.
+	// WarningOpenFiles is only used as a Subkind. It marks a WarningConfiguration that is about the
+	// limit on open files. Since 1.3.
 	WarningOpenFiles WarningKind = "open_files"
 	// WarningCertificate means that a certificate which clients or peers must verify expires within
 	// two weeks, or has just expired. Since 1.3.
 	WarningCertificate WarningKind = "certificate"
 	// WarningUnchecked means that the manager can't check whether new clients can connect, because
-	// it lacks a route or a CA. Since 1.3.
+	// the manager has no network route to the port, or lacks the CA to verify its certificate.
+	// Since 1.3.
 	WarningUnchecked WarningKind = "unchecked"
-	// WarningUnpersisted means that a change has waited for the node's disk for five minutes or
-	// more. Since 1.3.
+	// WarningUnpersisted means that a change on the node has been waiting for five minutes or more
+	// to be written to disk. Since 1.3.
 	WarningUnpersisted WarningKind = "unpersisted"
 )

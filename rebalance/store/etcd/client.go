@@ -34,7 +34,7 @@ type calls interface {
 	// Read returns up to limit keys in the range [from, before). It sees all earlier writes.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
 	// Write applies all changes if all conditions hold. Otherwise it applies none, and returns the
-	// current values of the conditions' keys.
+	// current values of the conditions' keys, in the same order.
 	Write(ctx context.Context, conditions []pair, changes []change) (held bool, found []string, err error)
 	Grant(ctx context.Context, life time.Duration) (lease int64, err error)
 	KeepAliveOnce(ctx context.Context, lease int64) error
@@ -58,12 +58,12 @@ type client struct {
 	members  []*member
 	timeouts *timeouts
 	failures atomic.Int64
-	// cluster is the ID that the members have agreed on.
+	// cluster is the ID of the etcd cluster that Agree has selected.
 	cluster atomic.Uint64
 
 	life context.Context // ends when the client is closed
-	// asking tracks the goroutines that query several members at once, because their caller might
-	// return before the slowest has finished.
+	// asking tracks the goroutines that query several members at once. Their caller may return
+	// before the slowest has finished, so closing the client waits for them.
 	asking task.Group
 }
 
@@ -103,8 +103,11 @@ func (c *client) do(request call) error {
 }
 
 // each queries all members concurrently, and yields their answers as they arrive, until ctx ends.
-// The requests are not cancelled with ctx, but time out like a renewal, so that a member that is
-// only a little slower than the others doesn't lose its renewal stream.
+//
+// The requests keep running when ctx ends, and have the timeout of a lease renewal instead. The
+// reason is that a renewal returns at the first answer, and cancelling a request closes that
+// member's renewal stream. A member that is only a little slower than the others would have to open
+// a new stream every time.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
@@ -248,7 +251,8 @@ func refusal(err error) error {
 	return nil
 }
 
-// isPermanent reports whether an error is permanent.
+// isPermanent reports whether err comes from wrong endpoints or credentials, which a retry can't
+// fix.
 func isPermanent(err error) bool {
 	return errors.Is(err, clientv3.ErrNoAvailableEndpoints) || errors.Is(err, rpctypes.ErrAuthFailed) ||
 		errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrPermissionDenied)

@@ -8,7 +8,8 @@ type attempt struct {
 	// unanswered means that an earlier try had no answer, so it may have been applied,
 	// or may still be.
 	unanswered bool
-	// checking marks a read-only attempt, which only checks whether the conditions still hold.
+	// checking means that further tries leave out the writes. They only evaluate the conditions, to
+	// find out whether an earlier try was applied.
 	checking bool
 }
 
@@ -18,9 +19,10 @@ type answer struct {
 	// the current values in etcd.
 	held         bool
 	leader, head string
-	// refused means that the request is too large, or that etcd is full. failed means that the
-	// outcome is unknown. The outcome is also unknown if etcd is full, because it checks its space
-	// before it applies a write, and reports the result afterwards.
+	// refused means that etcd has rejected the request, because the request is too large or because
+	// etcd is out of space. In the second case, full is set too, and the write may have been
+	// applied anyway: the write that exhausts etcd's space is applied, but still gets the error.
+	// failed stands for any other error, after which the outcome is unknown.
 	refused, full, failed bool
 }
 

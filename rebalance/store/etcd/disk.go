@@ -26,10 +26,12 @@ import (
 //	head          the last revision, and a random text for each commit: "17 5MX2…"
 //	entries/KEY   revision and value of an entry: "12 {…}", or "12z " and the compressed value
 //
-// A restored snapshot of etcd is like a plain copy of a store's file: its entries are older, and
-// don't show it. The other keys are harmless. Those with a lease expire, because no manager renews
-// them. A leader that is still running can't commit, because each commit names the head that it
-// expects. Managers record the retired IDs in their profiles again.
+// Restoring a snapshot of etcd has the same effect as restoring a plain copy of a store's file: the
+// entries go back to older values, and nothing marks them as outdated. Restoring the other keys
+// does no harm. The keys with a lease expire, because no manager renews them. A leader that is
+// still running can't commit, because each commit requires the head key to have the value that this
+// leader last saw. Any retired IDs that the snapshot lacks are recorded again by the managers, from
+// their profiles.
 const (
 	leaderKey  = "leader"
 	headKey    = "head"
@@ -169,8 +171,9 @@ func (d *disk) Close() error {
 	return d.close()
 }
 
-// compressors are reused, because creating one takes longer than compressing a map. Maps are
-// written many times a second, so values that would fit uncompressed get the fast level.
+// Compressors are pooled, because creating one takes longer than compressing a vbucket map. Maps
+// are written many times a second, so the fast level is used for all values that would fit into a
+// request even without compression.
 var (
 	quick    = compressors(flate.BestSpeed)
 	thorough = compressors(flate.DefaultCompression)

@@ -37,15 +37,18 @@ type Options struct {
 	// manager is the leader, or while etcd is unavailable.
 	Waiting func(Wait)
 	// Fitness returns an error if this manager is unfit to be the leader, and is called twice a
-	// second. An unfit standby lets other standbys become leader first. Nil means always fit. The
-	// leader's cluster calls it too.
+	// second. An unfit standby lets other standbys become leader first. Once this manager leads,
+	// its cluster keeps calling the function, through [Store.Fitness]. If Fitness is nil, the
+	// manager is always fit.
 	Fitness func() error
-	// Profile is called as often as Fitness, and may be nil. A retired manager keeps waiting in
-	// [Open], so that the leader can report it, and fails in [OpenNow].
+	// Profile returns the information that this manager advertises to the others. It is called as
+	// often as Fitness, and may be nil. If the profile's ID has been retired, [OpenNow] fails.
+	// [Open] keeps waiting instead, so that the leader can see this manager and report it.
 	Profile func() Profile
 }
 
-// Format leaves out the password.
+// Format prints only the prefix and the endpoints, because printing all fields would reveal the
+// password.
 func (o Options) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "%s in etcd at %v", o.Prefix, o.Endpoints)
 }
@@ -88,12 +91,12 @@ func OpenNow(ctx context.Context, o Options) (*Store, error) {
 const (
 	// pollInterval is the interval at which a standby checks who leads.
 	pollInterval = 500 * time.Millisecond
-	// maxFailures is how many calls must fail in a row before that is reported, because one of
-	// several endpoints may be down.
+	// maxFailures is how many calls must fail in a row before etcd is reported as unavailable. A
+	// single failure may only mean that one of several endpoints is down.
 	maxFailures = 3
 )
 
-// waiter opens a store.
+// waiter opens a store. It polls etcd as a standby until this manager becomes the leader.
 type waiter struct {
 	*Options
 	dial       func(Options) (calls, func() error, error)
@@ -106,16 +109,17 @@ type waiter struct {
 	failures  int       // consecutive failures
 	since     time.Time // time of the first of these failures
 	reported  Wait
-	// loggedIn means that etcd has accepted our login before. A password that stops working later
-	// is probably being changed.
+	// loggedIn means that etcd has accepted our login before. If the password stops working after
+	// that, it is probably being changed, so we keep waiting instead of giving up.
 	loggedIn bool
 	// vacant is when we first saw that there is no leader; zero if there is one.
 	vacant       time.Time
 	announcement announcement
 }
 
-// candidate describes our last attempt to become the leader, and its lease. It is kept because
-// etcd's answer may have been lost.
+// candidate describes our last attempt to become the leader, and its lease. It is kept because the
+// attempt may have succeeded even though etcd's answer was lost. The next poll then finds our value
+// in the leader key.
 type candidate struct {
 	id     int64
 	leader string
@@ -252,7 +256,8 @@ func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader
 	return w.campaign(ctx, key)
 }
 
-// campaign tries to put this manager under the leader's key, and returns the key's value.
+// campaign tries to make this manager the leader, by creating the leader key with a new lease. It
+// returns the key's value, which is another manager's if that manager was faster.
 func (w *waiter) campaign(ctx context.Context, key string) (leader string, err error) {
 	sent := timing.BootTime()
 	err = w.timeouts.run(ctx, func(ctx context.Context) error {
@@ -264,7 +269,9 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 	if err != nil {
 		return "", err
 	}
-	if now := timing.BootTime(); now.Sub(sent) > renewInterval { // or a slow write would use up the rest of the lease
+	// If the grant was slow, renew the lease first. Otherwise an equally slow write could use up
+	// the rest of it.
+	if now := timing.BootTime(); now.Sub(sent) > renewInterval {
 		err := w.timeouts.runRenewal(ctx, func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, w.candidate.id) })
 		if err != nil {
 			return "", err
@@ -283,7 +290,9 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 	return leader, err
 }
 
-// lead loads the store. Losing the lease meanwhile is only an error for [OpenNow].
+// lead loads the store after this manager has won the election. If the lease is lost while it
+// loads, lead returns nil, nil, so that [Open] goes back to waiting. For [OpenNow], it returns the
+// error.
 func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	l := newLease(w.calls, w.timeouts, w.candidate, w.Log)
 	w.withdraw(ctx)

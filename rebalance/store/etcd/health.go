@@ -89,7 +89,9 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 		member.Version = status.GetVersion()
 		return status.GetHeader(), err
 	})
-	if err != nil { // some versions only answer an administrator
+	// Some versions of etcd only report their status to an administrator. If the request has
+	// failed, check the member with a write instead.
+	if err != nil {
 		member.Err = m.tryWrite(ctx)
 		member.Full = errors.Is(member.Err, rpctypes.ErrNoSpace)
 	}
@@ -110,8 +112,8 @@ func (m *member) tryWrite(ctx context.Context) error {
 	return err
 }
 
-// checkCluster returns an error if a member's answer came from another etcd cluster
-// than the agreed one.
+// checkCluster returns an error if a member's answer came from a different etcd cluster than the
+// one that Agree has selected.
 func (c *client) checkCluster(m *member, cluster uint64) error {
 	if agreed := c.cluster.Load(); cluster != agreed {
 		return fmt.Errorf("%s belongs to etcd cluster %x, but the other members belong to %x: "+
@@ -122,8 +124,8 @@ func (c *client) checkCluster(m *member, cluster uint64) error {
 }
 
 // Agree selects the etcd cluster that a majority of the endpoints belong to, or else the only
-// cluster that answers. A member that was wiped may have started a cluster of its own, whose empty
-// store would have no leader.
+// cluster that answers. This guards against two leaders: a member that was wiped may have started a
+// cluster of its own, and a manager that used it would find no leader key there and take over.
 func (c *client) Agree(ctx context.Context) error {
 	type vote struct {
 		endpoint string

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// leaseTime is how long etcd waits for a renewal. We give the lease up earlier, after ownTime.
-	// etcd measures from the arrival of a renewal, whereas we measure from when it was sent.
+	// leaseTime is how long etcd keeps the lease without a renewal. We consider the lease lost
+	// earlier, after ownTime, so that we stop leading before another manager can start. For the
+	// same reason, we count from when a renewal was sent, whereas etcd counts from its arrival.
 	leaseTime     = 5 * time.Second
 	ownTime       = 4 * time.Second
 	renewInterval = time.Second
@@ -36,7 +37,8 @@ type lease struct {
 	calls    calls
 	timeouts *timeouts
 	id       int64
-	// leader is the value of the key that is attached to the lease. It is unique.
+	// leader is the value that we wrote to the leader key, which is attached to the lease. It
+	// contains a random ID, so no other term has the same value.
 	leader string
 
 	// ctx ends when the lease is lost or closed.
@@ -90,8 +92,9 @@ func (l *lease) keepAlive() {
 	}
 }
 
-// retry calls f through run until f reports that it is done. The lease is lost if our deadline for
-// it passes first, or if requestTimeout expires.
+// retry calls f until f reports that it is done. The argument run gives each call its timeout. If
+// our deadline for the lease passes first, or requestTimeout expires, retry declares the lease
+// lost.
 func (l *lease) retry(run runner, f func(ctx context.Context) (done bool, err error)) error {
 	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {

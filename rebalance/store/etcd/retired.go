@@ -22,14 +22,18 @@ type Profile struct {
 	// Retired are the IDs of managers that must never lead again. etcd keeps every ID that any
 	// manager has ever listed.
 	Retired []string
-	// Settings becomes [Standby].Settings. It must contain no secret.
+	// Settings is a summary of the manager's configuration. While the manager is a standby, it is
+	// published as [Standby].Settings, for the leader to compare with its own. It must contain no
+	// secret.
 	Settings string
 	// Managers is the number of managers that the cluster should have, or 0 if that is unknown.
 	Managers int
-	// URLs are the URLs of those managers, if they are known. They tell on which machine a manager
-	// is missing, so that this machine can still get permission to stop. Since 1.2.
+	// URLs are the URLs of those managers, if they are known. If a manager is missing, the leader
+	// uses them to find out which machine it belongs on. That machine can still get permission to
+	// stop, since stopping it takes no further manager away. Since 1.2.
 	URLs []string
-	// Expiring becomes [Standby].Expiring. Since 1.3.
+	// Expiring describes the manager's certificates that expire soon. While the manager is a
+	// standby, it is published as [Standby].Expiring, for the leader to report. Since 1.3.
 	Expiring string
 }
 

@@ -24,8 +24,9 @@ func Salvage(dataDir, prefix string) (store.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = original.Close() }()   // it was only read
-	scratch, err := os.CreateTemp("", "etcd") // a running member locks its file
+	defer func() { _ = original.Close() }() // it was only read
+	// Work on a copy, because a running member holds a lock on its database file.
+	scratch, err := os.CreateTemp("", "etcd")
 	if err != nil {
 		return nil, err
 	}

@@ -50,8 +50,9 @@ func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all
 // has never reached an agent steps down sooner.
 func (s *Store) Fitness() error { return s.options.Fitness() }
 
-// Managers returns [Profile].Managers. While fewer are running, the leader doesn't raise the
-// store's format for bucket settings, because a missing manager may have an older release.
+// Managers returns [Profile].Managers, the number of managers that the cluster should have. While
+// fewer are running, the leader doesn't raise the store's format for bucket settings. A missing
+// manager may have an older release, which couldn't open the store afterwards.
 func (s *Store) Managers() int { return s.options.Profile().Managers }
 
 // URLs returns this manager's [Options].URL, and [Profile].URLs.
@@ -64,8 +65,9 @@ type announcement struct {
 	stored *Standby // nil until it is stored in etcd
 }
 
-// announce registers this manager under standbysKey or straysKey, so that the leader can see it.
-// Until this succeeds, the leader reports the standby as missing.
+// announce registers this manager in etcd, so that the leader can see it. The argument under is
+// standbysKey, or straysKey if this manager is retired. Until this succeeds, the leader reports the
+// standby as missing.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
 	standby.ID, standby.Settings, standby.Expiring = profile.ID, profile.Settings, profile.Expiring
@@ -80,8 +82,9 @@ func (w *waiter) announce(ctx context.Context, under string, profile Profile, un
 	}
 }
 
-// storeAnnouncement renews the announcement's lease after each step, because on a slow disk two
-// steps can outlast it.
+// storeAnnouncement keeps the announcement's lease alive, and writes the announcement if it has
+// changed. It renews the lease after each step, because if etcd's disks are slow, two steps can
+// take longer than the lease lasts.
 func (w *waiter) storeAnnouncement(ctx context.Context, under string, standby Standby) error {
 	a := &w.announcement
 	renew := func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, a.lease) }

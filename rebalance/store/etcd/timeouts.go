@@ -16,11 +16,13 @@ const (
 	slowPeriod = time.Minute
 )
 
-// timeouts adapts the timeout of calls to etcd's speed. It has to be short to get past a member
-// that hangs, but if etcd's disks are slow, no member can answer that quickly. Safety doesn't
-// depend on it, because a lease counts from when its renewal was sent.
+// timeouts adapts the timeout of calls to etcd's speed. A short timeout lets the client move on
+// quickly from a member that hangs. But if etcd's disks are slow, no member can answer that
+// quickly, so the timeout must grow. Safety doesn't depend on the timeout, because we count the
+// lease from when its renewal was sent.
 type timeouts struct {
-	// waited is the longest recent call, and answered the longest that has succeeded.
+	// waited is the longest recent call, including those that failed or timed out. answered is the
+	// longest recent call that succeeded.
 	waited, answered longestCall
 }
 
@@ -32,8 +34,9 @@ func (t *timeouts) run(ctx context.Context, call func(ctx context.Context) error
 	return t.runWithin(ctx, t.waited.timeout(), call)
 }
 
-// runRenewal is like run, but only allows more time if slow calls have succeeded. While etcd elects
-// a leader, all calls hang, and only a prompt retry saves the lease.
+// runRenewal is like run, but only calls that have succeeded lengthen its timeout. While etcd
+// elects its own leader, all calls time out. If those calls lengthened the timeout, the renewal
+// would not be retried in time to save the lease.
 func (t *timeouts) runRenewal(ctx context.Context, call func(ctx context.Context) error) error {
 	return t.runWithin(ctx, t.answered.timeout(), call)
 }

@@ -44,8 +44,9 @@ func (c *client) Voters(ctx context.Context) (voters []store.Voter, _ error) {
 	return voters, nil
 }
 
-// answersDirectly asks a member at the URL that it advertises. For a configured endpoint, that is a
-// second chance.
+// answersDirectly reports whether a member answers at the client URL that it advertises. This
+// reaches members that are not among the configured endpoints. A member that is among them, but
+// didn't answer there, gets a second try.
 func (c *client) answersDirectly(ctx context.Context, listed *pb.Member) bool {
 	if len(listed.GetClientURLs()) == 0 { // it has never started
 		return false
