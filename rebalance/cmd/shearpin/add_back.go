@@ -51,8 +51,8 @@ func (c *addBackCommand) run(s streams) int {
 	}, func(screen *console.Console, done client.AddedBack) { screen.Step(addedBack(c.Node, done)) })
 }
 
-// addBack repeats the request while the node's warm-up makes progress, because the manager limits
-// the duration of a request.
+// addBack sends the request. The manager limits how long a request may take, so with
+// --while-loading, addBack repeats it for as long as the node's warm-up makes progress.
 func (c *addBackCommand) addBack(ctx context.Context, api *client.Client, request client.AddBack, s streams) (client.AddedBack, error) {
 	var watch stall.Watch[string]
 	watch.Advanced("")

@@ -124,7 +124,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 }
 
 // reload reads the configuration again and applies what can change while the agent runs. An invalid
-// file changes nothing. first is the configuration that the agent was started with.
+// file changes nothing. The argument first is the configuration that the agent was started with.
 func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keeper *daemon.Keeper, log *slog.Logger, level *slog.LevelVar) {
 	log = log.With("part", "agent", "file", c.Config)
 	refuse := func(err error) {

@@ -117,8 +117,9 @@ func (c *bucketsCreateCommand) run(s streams) int {
 	})
 }
 
-// compare fails if an existing bucket lacks a setting that was typed. Defaults don't count, because
-// the bucket may have been edited since.
+// compare fails if an existing bucket differs from a setting that was given on the command line.
+// Settings that were left at their defaults aren't compared, because the bucket may have been
+// edited since it was created.
 func (c *bucketsCreateCommand) compare(existing rebalance.BucketStatus) error {
 	var found differences
 	for _, setting := range settings.Table(existing.Kind) {
@@ -204,7 +205,8 @@ func (c *bucketsEditCommand) run(s streams) int {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
-			// The warning about the store's format is among the limits.
+			// Turn off the client's warning about the store's format, or it would be printed twice:
+			// the answer's list of limits includes it too.
 			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
 			return err
 		})

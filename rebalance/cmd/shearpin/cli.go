@@ -36,8 +36,8 @@ type streams struct {
 	in       io.Reader
 	out, err io.Writer
 	signals  chan os.Signal
-	// cluster is what questions and results call the cluster. It is only set for a command that
-	// deletes or overwrites data.
+	// cluster is the name under which confirmation prompts and results refer to the cluster. It is
+	// only set for a command that deletes or overwrites data.
 	cluster *clusterName
 }
 
@@ -103,7 +103,8 @@ type commandLine struct {
 	// name, such as "nodes add". Both may be empty.
 	chosen command
 	name   string
-	// typed lists the flags on the command line, and empty those of them that have an empty value.
+	// The field typed lists the flags that were given on the command line, and the field empty
+	// lists those among them whose value is empty.
 	typed, empty []string
 }
 
@@ -164,12 +165,13 @@ func run(args []string, s streams) int {
 	return cmd.run(s)
 }
 
-// run runs a valid command line, with the guards that its effect calls for.
+// run runs a valid command line. Which safety checks apply depends on the command's [effect].
 func (c *commandLine) run(s streams) int {
 	e := effectOf(c.chosen)
 	if e == serves || e == handsOver {
-		// A service matters more than its log. And a node that has handed over is out of its
-		// buckets, so the reboot that waits for the exit status has to follow.
+		// These commands must not fail just because their output can't be written. A service should
+		// keep running without its log. And after a handover, the node is already out of its
+		// buckets, so the exit status must still let the reboot go ahead.
 		outliveReaders()
 		return c.chosen.run(s.unchecked())
 	}

@@ -2,8 +2,8 @@ package main
 
 // This file decides which cluster a command works on. Most commands only need a manager's control
 // API, which SHEARPIN_CONTROL can name. The others need the cluster's files, for the logins and the
-// addresses of its nodes, its etcd or its machines. They can't follow the variable, so they check
-// that it means the same cluster as their files.
+// addresses of its nodes, its etcd or its machines. Those commands can't take their cluster from
+// the variable, so they check that it refers to the same cluster as their files.
 
 import (
 	"cmp"
@@ -33,12 +33,13 @@ const (
 	defaultFolder = "cluster"
 )
 
-// clusterChoice says where a command finds its cluster. It has either control or file.
+// clusterChoice says where a command finds its cluster. Either the field control or the field file
+// is set.
 type clusterChoice struct {
 	// control is a socket's path or a URL.
 	control string
-	// file is a manager's configuration. If it is in a folder that init wrote, and thus meant for
-	// another machine, folder is set too.
+	// file is a manager's configuration. If that file lies in a cluster folder that init wrote, it
+	// is meant for another machine, and the field folder is set too.
 	file, folder string
 }
 
@@ -56,7 +57,7 @@ func (f *managerFlags) choice() clusterChoice {
 	return clusterChoice{file: f.path()}
 }
 
-// source says what has chosen the cluster, as the user would write it.
+// source names the flag, variable or path that has selected the cluster, for use in messages.
 func (f *managerFlags) source() string {
 	switch at := f.choice(); {
 	case at.control == "":
@@ -87,8 +88,8 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 // needingFiles is a command that works on the cluster of a configuration or a folder.
 type needingFiles interface {
 	// files returns the value for --config that selects the same files as the command does, and the
-	// flags with which the user can choose the cluster. Without such flags, the command follows
-	// SHEARPIN_CONTROL after all.
+	// flags with which the user can choose the cluster. If the list of flags is nil, the command
+	// takes its cluster from SHEARPIN_CONTROL like any other.
 	files() (config string, choosing []string)
 }
 
@@ -112,8 +113,10 @@ func (f *accessFlags) files() (string, []string) {
 	return f.Config, []string{"--config", "--node"}
 }
 
-// checkVariable handles a command that can't follow SHEARPIN_CONTROL, when the variable may mean
-// another cluster than the command's files. It refuses a change, and otherwise prints a warning.
+// checkVariable guards a command that takes its cluster from files, and so ignores
+// SHEARPIN_CONTROL. If that variable is set and may refer to a different cluster, the user may be
+// about to work on the wrong one. A command that changes the cluster is then refused, and any other
+// gets a warning.
 func (c *commandLine) checkVariable(ctx context.Context, s streams) error {
 	variable := &managerFlags{Control: os.Getenv(controlVariable), Token: os.Getenv("SHEARPIN_TOKEN_FILE"), CA: os.Getenv("SHEARPIN_CA")}
 	chosen, needsFiles := c.chosen.(needingFiles)
@@ -139,7 +142,8 @@ func (c *commandLine) checkVariable(ctx context.Context, s streams) error {
 	return nil
 }
 
-// compareClusters returns nil if the variable is known to mean the cluster of own.
+// compareClusters returns nil if it can confirm that SHEARPIN_CONTROL and the command's own files
+// refer to the same cluster.
 func compareClusters(ctx context.Context, variable, own *managerFlags) error {
 	if own.choice().hasControl(variable.Control) {
 		return nil
@@ -158,21 +162,24 @@ func compareClusters(ctx context.Context, variable, own *managerFlags) error {
 	return nil
 }
 
-// hasControl reports whether the chosen file has this address for its cluster's control API.
+// hasControl reports whether the chosen file lists the given address as its cluster's control API.
 func (at clusterChoice) hasControl(where string) bool {
 	c, err := config.LoadControl(at.file)
 	if err != nil {
 		return false
 	}
 	url := strings.TrimSuffix(where, "/")
-	if at.folder != "" { // its socket and its listener are on another machine, and this one may use them for another cluster
+	// A file in a cluster folder describes another machine, so its socket path and local listen
+	// address prove nothing. On this machine, they may belong to a different cluster.
+	if at.folder != "" {
 		return slices.Contains(remoteManagers(c), url)
 	}
 	return slices.Contains(c.Managers, url) || url == "http://"+c.Control.Listen || url == "https://"+c.Control.Listen ||
 		(c.Control.Socket != "" && isSamePath(where, c.Resolve(c.Control.Socket)))
 }
 
-// isSamePath also works for the socket of a manager that isn't running, which doesn't exist.
+// isSamePath reports whether two paths name the same file. The file need not exist, since a
+// manager's socket is missing while the manager isn't running.
 func isSamePath(a, b string) bool {
 	return filepath.Base(a) == filepath.Base(b) && isSameFile(filepath.Dir(a), filepath.Dir(b)) ||
 		filepath.Clean(a) == filepath.Clean(b) || isSameFile(a, b)

@@ -49,7 +49,8 @@ func (a *collectionArgs) describe() string {
 	return "the scope " + a.Name + " in " + a.Bucket
 }
 
-// collectionOutcome is empty if there was nothing to do. An earlier change may still be pending.
+// collectionOutcome is the result of a command on a scope or collection. It is empty if there was
+// nothing to do, which doesn't rule out that an earlier change is still pending.
 type collectionOutcome struct{ *cluster.CollectionChange }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {

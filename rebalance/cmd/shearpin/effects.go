@@ -3,7 +3,8 @@ package main
 import "slices"
 
 // effect says what a command line does. It decides whether flags may be empty, what happens if the
-// output can't be written, and what happens if the command can't follow SHEARPIN_CONTROL.
+// output can't be written, and what happens if SHEARPIN_CONTROL may refer to a different cluster
+// than the command's files.
 type effect int
 
 const (
@@ -25,7 +26,8 @@ const (
 	serves
 )
 
-// effectIf returns then if a command has the flag for it, and otherwise usual.
+// effectIf picks one of two effects: the first if the command was given the relevant flag, and
+// otherwise the second.
 func effectIf(hasFlag bool, then, usual effect) effect {
 	if hasFlag {
 		return then

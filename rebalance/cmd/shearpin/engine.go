@@ -112,7 +112,9 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// call finds out from the flag, or else from the environment, whether the stop is certain.
+// call decides which kind of handover to ask for. That depends on whether the engine is going to
+// stop whatever the answer, as it is when systemd calls this command from ExecStop. The flag
+// --certain says so explicitly; without it, call goes by the environment.
 func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
 	switch {
@@ -124,8 +126,9 @@ func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	return handover.Call{Kind: handover.Permission}
 }
 
-// These stand in for a timeout without a limit. A certain stop may wait until shortly before its
-// deadline, which therefore has to come before the unit's TimeoutStopSec.
+// These timeouts apply if the user has asked for no limit. If the engine is going to stop whatever
+// the answer, the handover may wait until shortly before its deadline. That deadline must therefore
+// come before the unit's TimeoutStopSec, after which systemd kills the engine.
 const (
 	longestHandover    = time.Hour
 	longestCertainStop = 9 * time.Minute
@@ -143,7 +146,8 @@ func (c *engineCommand) timeout(kind handover.Kind) time.Duration {
 	return longestCertainStop
 }
 
-// handOver only needs the engine's folder, so it also works while a password or key is unreadable.
+// handOver asks for the handover of this machine's node. It only needs the engine's folder, so it
+// also works while a password or key is unreadable.
 func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	if file.Daemon == nil {
 		return fail(fmt.Errorf("%s has no daemon section, so the engine's folder is unknown", c.Config), exitUsage, s)
@@ -166,7 +170,8 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// withDiskAdvice adds the way out to the error of a handover, if the engine's disk is full.
+// withDiskAdvice adds advice on how to proceed to the error of a handover that has failed because
+// the engine's disk is full.
 func withDiskAdvice(err error, node string) error {
 	if handover.IsDiskFull(err) {
 		return fmt.Errorf("%w\n%v\n%v\n%v", err, advice.FullDiskHandover(node), advice.FullDiskReboot(), advice.FullDiskReturn(node))
@@ -188,7 +193,8 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		defer done()
 		err = engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
 	case isFirstProcess:
-		signal.Ignore(syscall.SIGHUP) // the container would end with this process
+		// This is the container's first process, so the container would stop if SIGHUP ended it.
+		signal.Ignore(syscall.SIGHUP)
 		status, err = engine.RunAsChild(context.Background(), s.signals, s.err)
 	default:
 		err = become(engine, s)

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// The flags that make commands safe to repeat. Both take effect after the manager has refused the
-// request, so that they also hold if another command does the same at the same time.
+// The flags that make commands safe to repeat. The command sends its request regardless, and only
+// applies the flag if the manager refuses. Checking beforehand would race with another command that
+// creates or deletes the same object.
 type (
 	creation struct {
 		IfNotExists bool `help:"Succeed if it already exists with the settings that you give. If it has others, fail and name them."`
@@ -27,14 +28,16 @@ func (c creation) mayExist(err error) bool {
 	return c.IfNotExists && (hasCode(err, client.CodeExists) || hasCode(err, client.CodeBadRequest))
 }
 
-// isGone reports whether err only says that there is nothing to delete, and that is fine.
+// isGone reports whether err can be ignored, because --if-exists is set and the object doesn't
+// exist.
 func (d deletion) isGone(err error) bool {
 	p, ok := errors.AsType[*client.Problem](err)
 	return d.IfExists && ok && p.Field != "path" && (p.Code == client.CodeNotFound || p.Code == client.CodeUnknownNode)
 }
 
 // isAbsent is like [deletion.isGone], but also handles a manager that was too busy to look for the
-// object. It then calls exists, and the refusal stands if that fails.
+// object. In that case it looks the object up with the function exists. If the lookup fails too,
+// isAbsent returns false.
 func (d deletion) isAbsent(refusal error, exists func() (bool, error)) bool {
 	if !d.IfExists || !slices.ContainsFunc(busyCodes, func(code string) bool { return hasCode(refusal, code) }) {
 		return d.isGone(refusal)
@@ -55,7 +58,8 @@ func (d *differences) compare(setting, has, given string) {
 	}
 }
 
-// refusal returns nil if there are no differences. object is a kind and a name.
+// refusal returns an error that lists the differences, or nil if there are none. The argument
+// object names the object in that error, as in "node n3".
 func (d differences) refusal(object string) error {
 	if len(d) == 0 {
 		return nil

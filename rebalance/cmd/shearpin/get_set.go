@@ -145,7 +145,9 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 			}
 		}
 	}
-	if len(o.Seeds) == 0 { // a node that was removed may belong to another cluster by now
+	// Only fall back on the file's nodes if the manager has listed none. The file may name a node
+	// that was removed, and belongs to another cluster by now.
+	if len(o.Seeds) == 0 {
 		for _, node := range c.Nodes {
 			o.Seeds = append(o.Seeds, node.Addr)
 		}
@@ -226,8 +228,8 @@ func (f *documentFlags) explain(err error) error {
 	return &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no %s", f.Bucket, missing)}
 }
 
-// request sends one request to the document's active node, and returns the exit status. send gets
-// the key as it is sent.
+// request sends one request to the document's active node, and returns the exit status. The
+// function send gets the key in the form that [documentFlags.wireKey] returns.
 func (f *documentFlags) request(
 	s streams, send func(ctx context.Context, bucket *route.Client, key string) (kv.Item, error), show func(documentJSON, []byte),
 ) int {

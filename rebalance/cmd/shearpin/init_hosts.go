@@ -80,7 +80,9 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 	hosts := c.change.hosts
 	renew := c.change.renew
 	known, err := layout.Read(dir)
-	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) { // its private folder may have been moved away
+	// The request only makes sense for an existing cluster, but the folder describes none. Check
+	// whether that is because its private folder has been moved away.
+	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) {
 		err = new(layout.Cluster).CheckIntact(dir)
 	}
 	switch {

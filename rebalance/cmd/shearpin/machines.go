@@ -63,8 +63,9 @@ func awaitYes(s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
-// prepare takes a snapshot of the folder, and then calls write. [folderFlags.withLock] restores the
-// snapshot, unless the plan changes a machine or is printed.
+// prepare takes a snapshot of the folder, and then calls the function write to change the folder.
+// At the end of the command, [folderFlags.withLock] restores that snapshot, unless the plan has
+// changed a machine or was printed as a script.
 func (f *planFlags) prepare(write func() error) error {
 	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err

@@ -74,8 +74,9 @@ func (c *hostChange) runOn(read func() (*layout.Cluster, error), s streams) int 
 	})
 }
 
-// alter applies the request to an existing cluster if it does more than add nodes or renew
-// certificates. It reports whether that is the case.
+// alter applies a request that retires machines or changes the managers of an existing cluster, and
+// returns true. It returns false for a request that only adds nodes or renews certificates, and
+// leaves that work to the caller.
 func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	if len(cluster.Hosts) == 0 {
 		return false, nil
@@ -167,7 +168,7 @@ func warnOfAutoFailover(c *layout.Cluster, s streams) {
 }
 
 // certify decides which certificates are issued, and refuses to issue any that the machines
-// couldn't use. changes means that machines are replaced.
+// couldn't use. The argument changes is the result of [hostChange.alter].
 func (c *hostChange) certify(cluster *layout.Cluster, changes bool) error {
 	renew, err := cluster.SetAddresses(c.addresses)
 	if err != nil {

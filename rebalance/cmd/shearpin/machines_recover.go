@@ -54,7 +54,9 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	plan := deploy.For(cluster, c.Folder).ChangePlan()
-	if begins { // even for --script, because the folder is about to get a new password
+	// A new recovery runs the forecast now, even with --script. It can't be left to the script,
+	// because the folder is about to get a new password.
+	if begins {
 		var forecast strings.Builder
 		captured := s
 		captured.out = &forecast

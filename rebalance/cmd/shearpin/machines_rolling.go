@@ -201,7 +201,8 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
 	}
 	for _, b := range status.Buckets {
-		// This is a balanced chain while one of its nodes is out.
+		// Build a typical chain of the balanced bucket, remove one node, and check whether durable
+		// writes would still have their majority.
 		keepsMajority := insync.Durable(vbmap.Chain(members).Aligned(b.Replicas + 1).Without(members[0]))
 		switch {
 		case work.Package != "" && b.HasMinDurability():
@@ -296,15 +297,15 @@ func (c *handOverCommand) run(s streams) int {
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 
-// handedOver reports whether an earlier attempt has taken the node out of the map. missing lists
-// the reasons why its machine can't be taken down now.
+// handedOver reports whether an earlier attempt has taken the node out of the map. The result
+// missing lists the reasons why its machine can't be taken down now.
 func handedOver(status client.Status, node string) (out bool, missing []string) {
 	out = slices.Equal(failedOver(status.Members), []string{node}) &&
 		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 			return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 		})
-		// a failover that was interrupted leaves the cluster unbalanced, and only the rebalance
-		// after the machine's restart repairs that
+		// Ignore that the cluster is unbalanced. An interrupted graceful failover leaves it that
+		// way, and only the rebalance after the machine's restart repairs it.
 	if !out {
 		status.Buckets = slices.Clone(status.Buckets)
 		for i := range status.Buckets {

@@ -107,8 +107,9 @@ func (c *nodesAddCommand) run(s streams) int {
 	})
 }
 
-// add adds the node. The manager accepts a repetition, but only if all settings are the same, even
-// those that the command line omits.
+// add adds the node. If the node already exists, the manager only accepts the request if all
+// settings match, even those that the command line omits. So after a refusal, --if-not-exists
+// compares just the settings that were given.
 func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member rebalance.Member, existed bool, err error) {
 	find := func() (rebalance.Member, bool) {
 		members, _ := api.Nodes(ctx) // if this fails, the manager's answer to the request counts

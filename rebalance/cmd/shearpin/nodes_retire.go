@@ -102,7 +102,9 @@ func (c *nodesRetireCommand) check(s streams) int {
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second)
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
-		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime)) // only the real failover has to wait for a restart
+		// Act as if minDowntime had passed. Only a real failover has to wait to see whether the
+		// node is just restarting.
+		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime))
 		var err error
 		if next.failOver != nil {
 			_, err = api.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: next.failOver})
@@ -122,7 +124,8 @@ func (c *nodesRetireCommand) check(s streams) int {
 	return exit
 }
 
-// hasLostVBuckets ignores caches, whose lost vbuckets any rebalance recreates.
+// hasLostVBuckets reports whether a bucket has vbuckets without any copy. It ignores caches,
+// because any rebalance recreates their lost vbuckets.
 func hasLostVBuckets(status client.Status) bool {
 	return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Map.Lost > 0 && b.Eviction != rebalance.AutoDelete
@@ -135,7 +138,8 @@ func isOvertaken(err error) bool {
 	return hasCode(err, client.CodeRunning) || hasCode(err, client.CodeFailover) || hasCode(err, client.CodeUnknownNode)
 }
 
-// maxRetirementSteps ends a retirement that is overtaken for ever.
+// maxRetirementSteps bounds the loop that retires nodes. A step is repeated whenever another
+// command gets in first, which could otherwise go on forever.
 const maxRetirementSteps = 1000
 
 func (c *nodesRetireCommand) run(s streams) int {

@@ -74,7 +74,9 @@ func (c *rebalanceCommand) standalone(s streams) int {
 	if err := closeAll(ctx); err != nil && status == exitComplete {
 		status = c.status(err, s)
 	}
-	if !replicated { // agents would keep replicating after this command exits
+	// Without agents, this process ran the replications, so they have stopped. With agents, they
+	// keep running after the command exits.
+	if !replicated {
 		fmt.Fprintf(s.err, "Replication has stopped: it needs a running manager (%s).\n", advice.NoManager().Command)
 	}
 	return status

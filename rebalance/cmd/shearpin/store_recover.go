@@ -97,7 +97,9 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 		}
 		fmt.Fprintf(s.out, "The surviving member of etcd can't be read: %v.\n", err)
 		var newest time.Time
-		backups, _ := filepath.Glob(nightly) // a cluster gets another folder whenever it adopts a bucket
+		// There may be several matches, because a cluster's backups go into a new folder whenever
+		// it adopts a bucket. Use the newest.
+		backups, _ := filepath.Glob(nightly)
 		for _, found := range backups {
 			if info, err := os.Stat(found); err == nil && info.ModTime().After(newest) {
 				path, newest = found, info.ModTime()

@@ -115,8 +115,9 @@ func (f *userFlags) findIn(all cluster.Users) (cluster.User, bool) {
 	return all.Users[i], true
 }
 
-// edit sends an edit, and notes if the user was like that already. The manager doesn't say whether
-// a password that replaces all others is a new one, so that always counts as a change.
+// edit sends an edit, and records in f.unchanged if the edit has made no difference. The manager
+// doesn't say whether a password that replaces all others is a new one, so that always counts as a
+// change.
 func (f *userFlags) edit(ctx context.Context, api *client.Client, edit cluster.UserEdit) (cluster.Users, error) {
 	before, _ := api.Users(ctx) // if this fails, the edit counts as a change
 	after, err := api.EditUser(ctx, f.Name, edit)

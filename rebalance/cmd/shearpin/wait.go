@@ -35,7 +35,8 @@ type waitCommand struct {
 	IgnoreClients    bool   `hidden:"" help:"Don't wait until new clients can work."`
 	Turn             string `hidden:"" placeholder:"NODE" help:"Don't wait for the problems that a restart of this node may cure."`
 
-	// also is a hook for other commands that wait. It returns additional unmet conditions.
+	// The field also is a hook for other commands that wait. It returns additional unmet
+	// conditions.
 	also func(client.Status) []string
 	// hasTimedOut lets other commands that wait distinguish a timeout from an
 	// interruption or a refusal.
@@ -152,8 +153,9 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// A rolling upgrade waits for the cluster to be healthy while a manager is down, so
-			// non-critical findings only delay the wait until etcd has been checked.
+			// Normally only critical findings count, because a rolling upgrade waits for a healthy
+			// cluster while one manager is down. But until the leader has checked etcd for the
+			// first time, every finding counts.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -170,7 +172,8 @@ func (c *waitCommand) poll(
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
-		// a manager may have been stopped since the last check
+		// Don't trust a check from before this command began, because a manager may have been
+		// stopped since.
 		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed {
 			missing = append(missing, "the managers have not been checked since this command began")
 		}

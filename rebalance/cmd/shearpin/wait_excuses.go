@@ -17,9 +17,10 @@ import (
 // A rolling restart or upgrade waits for a settled cluster, but it may itself be the cure for a
 // problem. This file removes such problems from a status.
 
-// ignoringFullCaches removes from a status that caches are out of memory, and that their replicas
-// lag as a result. Under release 0.7, tombstones fill a cache until an upgrade cures that, and an
-// upgrade restarts no engine.
+// ignoringFullCaches returns the status without the problems of cache buckets that are out of
+// memory, including the replicas that lag as a result. Under release 0.7, tombstones fill a cache
+// until Shearpin is upgraded, so the upgrade must not wait for that problem to go away. Ignoring it
+// is safe, because an upgrade restarts no engine.
 func ignoringFullCaches(status client.Status) client.Status {
 	status.Nodes, status.Buckets = slices.Clone(status.Nodes), slices.Clone(status.Buckets)
 	isCache := func(b *rebalance.BucketStatus) bool { return b.Eviction == rebalance.AutoDelete }
@@ -69,12 +70,15 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 	return full
 }
 
-// forTurn removes from a status the client problems that don't keep a node from taking its turn.
+// forTurn returns the status without the client problems that shouldn't delay the rolling work on
+// the given node.
 //
-// As with permission to reboot, a kind of problem that the node has is excused on all nodes. Other
-// kinds still count, so that work which locks clients out stops after the first node. There are two
-// exceptions. The management port never counts, because it doesn't depend on the node. The
-// certificates of other engines always count: see [checkCertificates].
+// The node's own problems are ignored, because the work may cure them. Problems of the same kind on
+// other nodes are ignored too, as they are when a machine asks for permission to reboot. Problems
+// of other kinds still count, so that work which locks clients out stops after the first node.
+//
+// There are two exceptions. Problems of the management port never count, because they don't depend
+// on the node. Certificate problems of other engines always count: see [checkCertificates].
 func forTurn(status client.Status, node string) client.Status {
 	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
 	all := status.ClientProblems
@@ -85,8 +89,9 @@ func forTurn(status client.Status, node string) client.Status {
 	return status
 }
 
-// ignoringStalledDisk removes from a status that a node has stopped writing to disk. That is only
-// safe if the node hands over before its engine stops, which saves the changes in its memory.
+// ignoringStalledDisk returns the status without the problem that the given node has stopped
+// writing to disk. That is only safe if the node hands over before its engine stops, which saves
+// the changes in its memory.
 func ignoringStalledDisk(status client.Status, node string) client.Status {
 	i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == node })
 	if i < 0 || status.Nodes[i].Problem != rebalance.NodeNotPersisting {
@@ -102,8 +107,8 @@ func ignoringStalledDisk(status client.Status, node string) client.Status {
 	return status
 }
 
-// ailingNodes returns the nodes whose problems would keep other nodes from taking their turns, and
-// that a restart may cure.
+// ailingNodes returns the nodes whose problems would block the rolling work on other nodes, and may
+// be cured by a restart.
 func ailingNodes(status client.Status) (nodes []string) {
 	for _, p := range status.ClientProblems {
 		if !p.IsManagement {
@@ -122,12 +127,12 @@ func notPersisting(status client.Status) (nodes []string) {
 	return nodes
 }
 
-// checkCertificates refuses work that would stop replication for as long as engines have bad
-// certificates. Replications verify those certificates as clients do, so they only keep working
-// until they have to reconnect, which every restart of an engine or an agent causes.
+// checkCertificates refuses rolling work while an engine has a bad certificate, because the work
+// would stop replication. Replications verify those certificates as clients do, so they only keep
+// working until they have to reconnect, which every restart of an engine or an agent causes.
 //
-// If only one engine has the problem, the operator's command or a reboot may cure it in time,
-// because that node comes first.
+// The work is allowed if only one engine has the problem, and the work includes an operator's
+// command or a reboot. That node goes first, and the command or the reboot may fix its certificate.
 func checkCertificates(status client.Status, work deploy.Rolling) error {
 	var nodes []string
 	for _, p := range status.ClientProblems {

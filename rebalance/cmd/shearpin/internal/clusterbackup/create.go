@@ -89,8 +89,9 @@ var errDeleted = errors.New("the bucket was deleted during the backup")
 // can't confirm a deletion, because a restarted engine also lacks the bucket.
 const watchInterval = 2 * time.Second
 
-// create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s
-// is nil if the manager has not answered.
+// create backs up a bucket. The argument s holds the settings that were fetched from the manager,
+// or is nil if the manager has not answered. If those settings list the bucket, but it has been
+// deleted since, create fails with errDeleted.
 func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
 	defer func() {
 		for _, warning := range made.Warnings {
@@ -255,6 +256,7 @@ func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	names, err = backup.Buckets(ctx, j.Access)
-	all, _ := loadSettings(j.Folder) // the backup fails anyway
+	// Ignore unreadable settings. Without a manager, the backup ends with an error anyway.
+	all, _ := loadSettings(j.Folder)
 	return slices.Sorted(slices.Values(lists.Union(names))), errors.Join(err, missingBuckets(all, names, "none of the reachable nodes has"))
 }

@@ -155,7 +155,8 @@ func checkStore(ctx context.Context, path string) error {
 	return nil
 }
 
-// missingBuckets returns an error for each bucket of the newest settings that is not among names.
+// missingBuckets returns an error for each bucket of the newest settings that is missing from the
+// argument names. Each error's text begins with the argument complaint.
 func missingBuckets(all []*settings, names []string, complaint string) (err error) {
 	for _, s := range all[max(0, len(all)-1):] {
 		for _, b := range s.Buckets {

@@ -20,12 +20,12 @@ import (
 )
 
 // Restore restores a backup into a cluster that has no documents, or only those of an unfinished
-// restore from the same source cluster. from is the name or UUID of the source cluster; it may be
-// empty if the folder contains only one cluster. A bucket that fails doesn't stop the others. The
-// users are restored last, so that applications can't log in while documents are still being
-// written. Once the users are restored, another call only restores failed and empty buckets:
-// restoring the rest again would undo the applications' deletions and any new passwords. A dry run
-// changes nothing.
+// restore from the same source cluster. The argument from is the name or UUID of the source
+// cluster; it may be empty if the folder contains only one cluster. A bucket that fails doesn't
+// stop the others. The users are restored last, so that applications can't log in while documents
+// are still being written. Once the users are restored, another call only restores failed and empty
+// buckets: restoring the rest again would undo the applications' deletions and any new passwords. A
+// dry run changes nothing.
 func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
@@ -314,7 +314,9 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			default:
 				fixed = append(fixed, s.Name)
 			}
-			// Backups omit defaults, and before 0.8 they omitted these settings altogether.
+			// Warn if the backup has no value for this setting. That normally means the default,
+			// but releases before 0.8 didn't save these settings at all, so the old bucket may have
+			// had another value.
 			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
 				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}

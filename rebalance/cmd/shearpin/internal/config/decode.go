@@ -213,8 +213,9 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	}
 }
 
-// restrictedKeys only take certain texts, so quotes would not mend a number or a boolean. Their own
-// checks say what is valid.
+// restrictedKeys are the keys that only accept certain words. If such a key has a number or a
+// boolean, the usual advice to put the value in quotes wouldn't help. The key's own check lists the
+// valid values instead.
 var restrictedKeys = []string{
 	"backend", "compression", "conflict_resolution", "copy", "eviction", "format", "kind", "max_ttl", "min_durability", "mode",
 	"tombstone_age", "verify",

@@ -132,7 +132,8 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 	}
 }
 
-// consequenceOfAll returns the first consequence of a group, with a command that covers all of it.
+// consequenceOfAll returns the Consequence text of the group's first difference. The keep-copy
+// command in that text is extended to cover all vbuckets of the group.
 func consequenceOfAll(bucket string, group []rebalance.ReplicaDifference) string {
 	var vbs []uint16
 	for _, d := range group {

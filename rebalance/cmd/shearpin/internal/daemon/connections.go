@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
-// The daemon's defaults, and the descriptors that it reserves: a fixed number for its files, and
-// three for each of up to 64 threads and two more.
+// The daemon's default connection limits, and the file descriptors that it reserves. It reserves a
+// fixed number for its files, and three per thread, counting up to 64 threads plus two extra.
 const (
 	defaultConnections       = 60000
 	defaultSystemConnections = 5000
@@ -32,7 +32,9 @@ func shareConnections(settings object) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return
 	}
-	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections) // 0 has always let clients in
+	// Treat 0 like the default. Clients could always connect with that value, and must still be
+	// able to.
+	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections)
 	system := min(wanted/2, defaultSystemConnections)
 	clients := wanted - system
 	system = max(system, minSystemConnections)
@@ -83,9 +85,11 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	}
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
-		// The daemon discards any limit that doesn't fit beside its reserve, unless the sum of the
-		// two wraps around. Clients get the difference between the two limits, and the system port
-		// stays unlimited.
+		// There are too few descriptors for the daemon's full reserve. The daemon discards
+		// max_connections if that limit plus its reserve exceeds the available descriptors. So
+		// choose a huge limit, which makes the sum overflow and pass that check. Clients get the
+		// difference between the two limits, so they are still capped. The system port stays
+		// unlimited.
 		all = math.MaxUint64 - reservedForFiles + 1
 		system = all - min(wanted, openFiles/4)
 	}

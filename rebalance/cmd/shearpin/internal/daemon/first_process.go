@@ -50,7 +50,9 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 			switch how, _ := failure.Sys().(syscall.WaitStatus); {
 			case !how.Signaled():
 				return failure.ExitCode(), nil
-			case passedOn[how.Signal()]: // it had no handler yet, and so no bucket
+			// The daemon died of a signal that we passed on, so it hadn't installed its handler
+			// yet. At that stage it has no bucket open, so this counts as a clean exit.
+			case passedOn[how.Signal()]:
 				return 0, nil
 			default:
 				return 128 + int(how.Signal()), nil

@@ -102,7 +102,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	if k.gate == nil { // read it between connecting and querying, so that the answers come from the engine start that it names
+	// Read the gate after connecting and before querying. The gate names one start of the engine,
+	// and in this order the answers are sure to come from that start.
+	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}
 	present, err := k.client.Buckets(ctx)

@@ -73,8 +73,9 @@ func watchContainer(ctx context.Context, folder string) (stop func()) {
 }
 
 // MayBeInOtherContainer reports whether the daemon's executable is missing here, but may exist
-// where the engine runs. Before the engine's first start, only process 1 can tell that it has a
-// container to itself.
+// where the engine runs. After the engine's first start, its folder records whether it runs in
+// another container. Before that, the only clue is that this is process 1, and so has a container
+// to itself.
 func (c *Config) MayBeInOtherContainer() bool {
 	_, err := os.Stat(c.Command)
 	return os.IsNotExist(err) && (os.Getpid() == 1 || hoststat.New(c.Folder).InOtherContainer())

@@ -106,10 +106,12 @@ func (c *Cluster) ChangeCommand() string {
 	return CommandLine("add", joining...)
 }
 
-// checkIntent refuses a request that would, as a side effect, carry out an unfinished recovery or
-// retirement that it doesn't ask for. The exception is a request to retire a machine whose failure
-// blocks the unfinished change: either a machine that was joining, or one that the plan later finds
-// to be down.
+// checkIntent guards an unfinished recovery or retirement. Any new plan would also carry out that
+// unfinished work, so checkIntent refuses a request that doesn't ask for it.
+//
+// A request to retire a further machine is allowed, because that machine's failure may be what
+// blocks the unfinished work. Unless the machine was only just joining, it is added to
+// [Request].PresumedDown, and the plan checks that it really is down.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil

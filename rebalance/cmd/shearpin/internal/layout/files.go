@@ -77,8 +77,8 @@ func (c *Cluster) KeyPairs(h Host) []string {
 	return all
 }
 
-// Exists is false only if a file is certainly missing. Any other error surfaces when
-// the file is used.
+// Exists reports whether a file exists. It only returns false if the file is certainly missing. Any
+// other error surfaces when the file is used.
 func Exists(path ...string) bool {
 	_, err := os.Stat(filepath.Join(path...))
 	return !errors.Is(err, fs.ErrNotExist)

@@ -45,7 +45,8 @@ type Cluster struct {
 	// folders from earlier releases, so that adding a manager doesn't change how an existing
 	// cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
-	// HandsOver is the same for handovers before clean stops. It was added in 0.9.
+	// HandsOver means that managers are configured to hand a node over before its engine stops
+	// cleanly. Like AddsBack, it is false in folders from earlier releases. It was added in 0.9.
 	HandsOver bool `json:"hands_over,omitempty"`
 
 	// Change is the latest change other than simply adding nodes, or nil.

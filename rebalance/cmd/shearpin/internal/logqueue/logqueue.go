@@ -12,8 +12,8 @@ import (
 const (
 	// maxQueued is the size of the backlog, in bytes, at which the queue is full.
 	maxQueued = 4 << 20
-	// writeTimeout is how long a line waits for a reader without a backlog. Such a reader then has
-	// all lines even if the process crashes.
+	// writeTimeout is how long Write waits for its line to be written if there is no backlog. A
+	// reader that keeps up therefore gets every line, even if the process crashes right afterwards.
 	writeTimeout = 10 * time.Millisecond
 	// fullTimeout is how long a reader gets to catch up with a burst, before lines are dropped.
 	fullTimeout = 500 * time.Millisecond
@@ -31,14 +31,15 @@ type Writer struct {
 
 	mu    sync.Mutex
 	lines [][]byte
-	// queued is the size of lines, in bytes. taken and dropped count lines.
+	// queued is the size of lines, in bytes. The field taken counts the lines that have left the
+	// queue, and dropped counts those that were discarded since the last report.
 	queued, taken, dropped int
 	// drained is closed when the goroutine ends, and is nil while there is none.
 	drained chan struct{}
 }
 
-// New returns a writer for out. report is called in place of the lines that were dropped, and may
-// write to out.
+// New returns a writer for out. After lines have been dropped, the function report is called with
+// their number, at the point in the output where they are missing. It may write to out.
 func New(out io.Writer, report func(dropped int)) *Writer { return &Writer{out: out, report: report} }
 
 // Write takes one line, and never fails.
@@ -48,7 +49,9 @@ func (w *Writer) Write(line []byte) (int, error) {
 	isFull := w.queued >= maxQueued
 	if isFull && w.dropped == 0 {
 		w.await(fullTimeout)
-		isFull = w.queued > maxQueued/2 // or a slow reader would hold up every few lines
+		// Only carry on if half of the queue is free again. Otherwise a slow reader would make
+		// Write block every few lines.
+		isFull = w.queued > maxQueued/2
 	}
 	if isFull || w.dropped > 0 {
 		w.dropped++

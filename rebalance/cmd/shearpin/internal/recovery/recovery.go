@@ -140,8 +140,9 @@ type identity struct {
 }
 
 // changeUUID gives the store a new cluster UUID, and lets the new cluster take over the survivors.
-// Agents may have seen a higher leadership term than an outdated store or this machine's clock
-// would produce, but they only compare terms within one cluster.
+// The new UUID is needed because agents refuse a manager whose leadership term is too low, and they
+// may have seen a higher term than an outdated store or this machine's clock would produce. Agents
+// only compare terms within one cluster.
 func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	kept := catalog.Keep[identity](s, "identity")
 	if err := kept.Load(ctx); err != nil || kept.Last() == nil {

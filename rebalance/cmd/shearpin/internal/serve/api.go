@@ -221,7 +221,9 @@ func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc
 	}
 }
 
-// answerChange is [answer] for a request that changes state, and may thereby end a rollback.
+// answerChange is [answer] for a request that changes state. Such a request may raise the store's
+// format, which rules out a rollback to some older releases. The response then has a
+// [client.WarningHeader].
 func (m *Manager) answerChange(route route) http.HandlerFunc {
 	audited := m.withAudit(route.json)
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -265,7 +267,9 @@ func read[T any](r *http.Request) (in T, err error) {
 	defer func() {
 		if body, audited := r.Body.(*auditedBody); audited {
 			body.parsed = err == nil
-			if _, hides := any(in).(fmt.Formatter); hides { // such types have a password
+			// A type with its own Format method has a password to hide. Audit its formatted value
+			// instead of the raw body.
+			if _, hides := any(in).(fmt.Formatter); hides {
 				body.start = fmt.Append(nil, in)
 			}
 		}

@@ -134,7 +134,8 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	if m.access.Load() != nil && file.Control.Listen != "" {
 		callers := *file
 		if (file.Control.TLS == nil) != (m.config.Control.TLS == nil) {
-			callers.Control.TLS = m.config.Control.TLS // that needs a restart
+			// Turning TLS on or off needs a restart, so keep the current setting.
+			callers.Control.TLS = m.config.Control.TLS
 		}
 		note(m.loadAccess(&callers))
 	}

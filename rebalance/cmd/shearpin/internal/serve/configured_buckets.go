@@ -109,7 +109,8 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// Removing a node may unblock the creation of the buckets.
+	// A request that chooses its nodes isn't refused just because no bucket exists yet. It may
+	// remove the very node that keeps the buckets from being created.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {

@@ -76,7 +76,9 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if isAdmin && (path == "/rebalances" || path == "/plan") {
 		limit = maxPlan
 	} else if isAdmin && path == "/users" && r.Method == http.MethodPatch {
-		limit *= 2 // the stored users alone may reach the usual limit
+		// This request restores all users from a backup, and their records alone may reach the
+		// usual limit.
+		limit *= 2
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, limit)
 	g.next.ServeHTTP(w, r)

@@ -79,7 +79,8 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 		now.Leader.Unfit = unfit.Error()
 	}
 	now.Strays = before.Strays
-	if waiting, err := etcdStore.Standbys(ctx); err == nil { // otherwise the members say why
+	// Errors from etcd are ignored here. The check of its members below reports their cause.
+	if waiting, err := etcdStore.Standbys(ctx); err == nil {
 		if retired, err := etcdStore.RetiredManagers(ctx); err == nil {
 			running := roster{leader: m.profile(), leaderURL: now.Leader.URL, listed: file.Managers, waiting: waiting, retired: retired}
 			now.Standbys, now.Strays = running.classify()

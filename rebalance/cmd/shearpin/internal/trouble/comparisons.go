@@ -34,12 +34,13 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// cure has what determines the advice for a bad copy. keep and outside are as in
-// [cluster.DifferingCopies].
+// cure holds the facts that determine the advice for a bad copy. Copies with the same cure share
+// one command. The fields keep and outside are as in [cluster.DifferingCopies].
 type cure struct {
 	keep, outside string
-	// holders names the copies' nodes if the operator has to choose one, because that node needs a
-	// copy of every vbucket in the command.
+	// holders names the nodes that have the copies. It is only set if the operator has to choose
+	// among them. The chosen node needs a copy of every vbucket in the command, so vbuckets with
+	// different holders can't share a command.
 	holders string
 }
 

@@ -11,8 +11,9 @@ import (
 // recognise those failovers by it, so it mustn't change.
 const RestartReason = "rolling restart"
 
-// allowForRestart adds an unfinished rolling restart to the manager's advice. If it has taken a
-// node out, adding the node back or rebalancing would leave that work half done.
+// allowForRestart returns the manager's advice, plus advice on how to finish a rolling restart that
+// is unfinished. If that restart has taken a node out, the usual advice to add the node back or to
+// rebalance is removed, because following it would leave the restart half done.
 func allowForRestart(s cluster.Status) []cluster.Remedy {
 	out := takenOut(s)
 	if out == "" && !s.RollingRestart.Unfinished {

@@ -6,8 +6,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// caPlan begins the plan for one step of a CA replacement. ended is the exit status if the
-// replacement is already over.
+// caPlan begins the plan for one step of a CA replacement. The argument ended is the status with
+// which the script exits if the replacement is already over.
 func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Plan {
 	p := &Plan{Notes: []string{note}, command: layout.CommandLine("replace-ca", step)}
 	pl.claim(p, nil, nil)

@@ -69,8 +69,10 @@ func (pl Planner) ChangePlan() *Plan {
 	return p
 }
 
-// recordReplacement can't fail the plan, because a release before 1.2 keeps no record, and the
-// cluster may need the replacement before it can store anything.
+// recordReplacement adds the step that records the replacement with the managers, so that no
+// machine gets permission to reboot meanwhile. If that step fails, the plan only prints a warning:
+// releases before 1.2 keep no such record, and the cluster may be unable to store anything until
+// the replacement is done.
 func (p *Plan) recordReplacement() {
 	p.add("Keep other machines from getting permission to reboot", onManager("shearpin machines record-replacement 2> /dev/null ||",
 		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
@@ -130,7 +132,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 			onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
-	if pl.IsRecovering() { // the forecast may have been made long ago
+	// The forecast has checked that the lost machines are gone, but that may have been long ago.
+	if pl.IsRecovering() {
 		pl.requireGone(p, Condition{Command: pl.untouchedCondition().Command})
 	}
 }

@@ -147,7 +147,9 @@ func (p *Plan) Script() string {
 // but the current one may still finish.
 func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	shell := exec.CommandContext(ctx, "sh")
-	shell.Stdin = strings.NewReader("{\n" + p.Script() + "} < /dev/null\n") // or ssh would consume the rest of the script
+	// The shell reads the script from its standard input. Redirect the input of the script's
+	// commands, or ssh would consume the rest of the script.
+	shell.Stdin = strings.NewReader("{\n" + p.Script() + "} < /dev/null\n")
 	shell.Stdout = stdout
 	shell.Stderr = stderr
 	shell.WaitDelay = 5 * time.Second

@@ -38,7 +38,8 @@ type Rolling struct {
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Ailing are the hosts with problems that the work may cure, and that other hosts would wait for.
+	// Ailing are the hosts with problems that the work may cure. They go first, because the work on
+	// other hosts would wait for those problems to go away.
 	Ailing []string
 	// Marks are the names of the marker files in the [layout.Progress] folder, as fetched by
 	// [Planner.ProgressPlan].
@@ -86,12 +87,13 @@ func unfinishedCommand(dir string) string {
 	return string(command)
 }
 
-// mayReplaceWork reports whether the work may take the place of unfinished work, as a corrected
-// command or a rollback must.
+// mayReplaceWork reports whether this work may take the place of other work that is unfinished. An
+// operator must be able to correct a command, roll back an upgrade, or abandon the work. A plain
+// restart may not replace anything.
 func (r *Rolling) mayReplaceWork() bool { return r.Command != "" || r.Package != "" || r.Abandon }
 
-// protectOtherWork makes the last step of p, which has fetched the markers, fail if a mere restart
-// would drop unfinished work.
+// protectOtherWork keeps a plain restart from discarding other work that is unfinished. It adds
+// that check to the last step of p, which must be the step that fetches the progress markers.
 func (r *Rolling) protectOtherWork(p *Plan) {
 	if !r.mayReplaceWork() {
 		p.Steps[len(p.Steps)-1].Run += "; refuse_to_drop_work " + advice.Word(r.repeatCommand())
@@ -176,8 +178,11 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 		}
 	}
 	end := pl.clearMarks() + "; echo All machines are done."
-	if !r.Force { // or there may be no leader
-		r.settle("--ignore-clients") // or the work could never end while clients have a problem
+	// After a forced install, there may be no leader to wait for or to report to.
+	if !r.Force {
+		// Ignore client problems, or one that the work didn't cure would keep it from ever
+		// finishing.
+		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
 	}
 	r.add("Record that all machines are done", locally(end))
@@ -278,7 +283,8 @@ func (r *roller) restart(h layout.Host) {
 	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begunMarker(h))+";", r.set(h, done)), after)
 }
 
-// recordRestart makes the status show the restart, without the text of the operator's command.
+// recordRestart returns the command that records the unfinished restart with the manager, so that
+// the status shows it. The record leaves out the text of the operator's command.
 func (r *roller) recordRestart(h layout.Host) string {
 	words := []string{"machines record-restart --unfinished"}
 	if r.Command != "" {
@@ -290,8 +296,10 @@ func (r *roller) recordRestart(h layout.Host) string {
 	return r.shearpin(strings.Join(append(words, r.switches()...), " "))
 }
 
-// recordEnd must precede the removal of the markers, or repeating it would restart all machines.
-// An upgrade needs it too, because it may have replaced a restart.
+// recordEnd returns the command that clears the manager's record of a rolling restart. It must run
+// before the progress markers are removed. Otherwise an interruption would leave the record without
+// the markers, and repeating the work would restart all machines again. An upgrade runs it too,
+// because the upgrade may have replaced an unfinished restart.
 func (r *roller) recordEnd() string { return r.shearpin("machines record-restart") }
 
 func (r *roller) addBack(h layout.Host) string {
