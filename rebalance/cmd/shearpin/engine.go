@@ -112,9 +112,9 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// call decides which kind of handover to ask for. That depends on whether the engine is going to
-// stop whatever the answer, as it is when systemd calls this command from ExecStop. The flag
-// --certain says so explicitly; without it, call goes by the environment.
+// call decides which [handover.Kind] of handover to ask for. That depends on whether the engine is
+// going to stop whatever the answer, as it is when systemd calls this command from ExecStop. The
+// flag --certain says so explicitly; without it, call goes by the environment.
 func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
 	switch {

@@ -8,8 +8,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CommandedAutoFailover has the settings that an operator has set by a command. They apply as long
-// as the configured settings equal Instead.
+// CommandedAutoFailover has the settings that an operator has set by a command. The field Instead
+// has the configured settings that the command has overridden. The command's settings only apply
+// for as long as the configuration stays equal to that field.
 //
 // With an older copy of the store, the earlier settings apply again, and the status shows them.
 // They can't cause a failover of a bucket that is held.

@@ -203,8 +203,9 @@ func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) e
 	}
 }
 
-// StoredThrottle is a throttle from a command. It applies as long as the configured
-// throttle equals Instead.
+// StoredThrottle is a throttle that a command has set. The field Instead has the configured
+// throttle that the command has overridden. The command's throttle only applies for as long as the
+// configuration stays equal to that field.
 type StoredThrottle struct {
 	cluster.Throttle
 
@@ -229,8 +230,9 @@ func (d *ClusterDocument) RecentlyDeleted(now time.Time) []cluster.DeletedDocume
 	return slices.DeleteFunc(slices.Clone(d.Deleted), func(s cluster.DeletedDocuments) bool { return now.Sub(s.At) > savedRetention })
 }
 
-// RecordDeleted records where the keys of deleted documents were saved. It adds the saved copies of
-// holders, the other nodes that had their vbuckets.
+// RecordDeleted records where the keys of deleted documents were saved. The argument holders lists
+// the other nodes that had those documents' vbuckets. The record also lists any whole copies that
+// were recently saved from those nodes, since they may still contain the documents.
 func (ms *Members) RecordDeleted(ctx context.Context, holders []string, deleted cluster.DeletedDocuments) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		deleted.Copies = slices.DeleteFunc(doc.RecentlySaved(deleted.At), func(s cluster.SavedChanges) bool {

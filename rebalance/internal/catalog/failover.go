@@ -4,7 +4,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// AutomaticOrigin is the Who of automatic failovers and rebuilds. Release 0.8 branches on it.
+// AutomaticOrigin is the Who of automatic failovers and rebuilds. The text must not change, because
+// release 0.8 recognises automatic failovers by it.
 const AutomaticOrigin = "automatic failover"
 
 // FailoverKind says what has started a failover. Unlike Who, callers can't set it.

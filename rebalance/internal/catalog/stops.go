@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// CleanStop records that an engine is being shut down on purpose, until it is back. The next leader
-// can't ask a machine that is off.
+// CleanStop records that an engine is being shut down on purpose, until it is back. It has to be
+// stored, because a new leader can't ask the agent while its machine is off.
 type CleanStop struct {
 	Node string    `json:"node"`
 	At   time.Time `json:"at"`
@@ -38,7 +38,8 @@ func (h *Healing) AddDeclined(node string, at time.Time, why string) {
 	i := h.Begin([]string{node})
 	h.Incidents[i].Planned, h.Incidents[i].Refused = true, cluster.RefusedOther
 	h.AddStep(i, at, why)
-	if i > 0 && h.Incidents[i-1].ToDo != "" { // an open refusal has to stay last
+	// If the previous incident still needs an operator's action, it has to stay last in the list.
+	if i > 0 && h.Incidents[i-1].ToDo != "" {
 		h.Incidents[i-1], h.Incidents[i] = h.Incidents[i], h.Incidents[i-1]
 	}
 }

@@ -19,8 +19,8 @@ type Ephemeral struct {
 	// active copies, and only until those fit into their share of the low watermark.
 	Unevictable uint64
 	// Pinned is the estimated memory that a cache can't free because of durable writes. An engine
-	// keeps the prepare of a completed write as long as a tombstone, and meanwhile doesn't evict
-	// its document. Since 0.9.
+	// keeps the prepare of a completed write for as long as it would keep a tombstone, and doesn't
+	// evict the document during that time. Since 0.9.
 	Pinned uint64 `json:",omitempty"`
 }
 
@@ -49,8 +49,9 @@ func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 		return number("vb_active_"+name) + number("vb_replica_"+name) + number("vb_pending_"+name)
 	}
 	tombstones := inAllCopies("seqlist_deleted_count")
-	// No statistic counts the prepares, so they are the entries that are left over. Those include
-	// the events of collections, which must not count in a bucket without durable writes.
+	// No statistic counts the prepares, so take the entries of the seqno lists that are neither
+	// documents, tombstones nor stale. That remainder also includes the events of collections. Cap
+	// it at the number of completed durable writes, so that a bucket without any has no prepares.
 	entries := inAllCopies("seqlist_count")
 	prepares := entries - min(entries, m.Items+tombstones+inAllCopies("seqlist_stale_count"))
 	prepares = min(prepares, inAllCopies("sync_write_committed_count")+inAllCopies("sync_write_aborted_count"))

@@ -29,7 +29,7 @@ type Machine struct {
 	FewFiles bool
 	// HasUsers and LacksUsers are as in [hoststat.Report].
 	HasUsers, LacksUsers bool
-	// Stop has its deadline by the manager's clock.
+	// Stop is as in [Report], with its deadline converted to the manager's clock.
 	Stop handover.Stop
 	// expiring is as in [Report], or nil if that list is empty. It is a pointer so that Machine
 	// values are comparable.

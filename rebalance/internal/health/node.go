@@ -33,7 +33,8 @@ type Node struct {
 	// FullBuckets is a space-separated list of the buckets that lack memory, if lack of memory is
 	// the only problem of a full node. It is a string so that Node values are comparable.
 	FullBuckets string
-	// unserved lists, in the same way, the buckets that a starting node lacks or is still loading.
+	// unserved is a space-separated list of the buckets that a starting node lacks or is still
+	// loading.
 	unserved string
 	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that
 	// no agent has measured the disk since.
@@ -47,7 +48,8 @@ type Node struct {
 	CrashingSince time.Time
 	// IsFlapping means that the node has gone down repeatedly, whether or not it is down now.
 	IsFlapping bool
-	// withoutTraffic lists, like FullBuckets, the buckets that have refused all writes for a while.
+	// withoutTraffic is a space-separated list of the buckets that have refused all writes for a
+	// while.
 	withoutTraffic string
 	// lookups is the last result of [Options].Lookups.
 	lookups string

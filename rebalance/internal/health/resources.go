@@ -223,7 +223,8 @@ func (s statistics) usage() (u Usage, err error) {
 	}
 	u.RefusesTraffic = s["ep_degraded_mode"] == "true" || s["ep_degraded_mode"] == "1"
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
-	// The first two statistics only count a write once it is on disk.
+	// The counters of creations and updates only count a write once it is on disk. Add the counter
+	// of queued writes, so that the sum also grows while the disk is behind.
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update") + number("vb_active_queue_fill")
 	if _, reported := s["cmd_mutation"]; reported {
 		u.Memory.Attempted = new(number("cmd_mutation"))

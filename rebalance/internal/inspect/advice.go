@@ -20,7 +20,7 @@ import (
 
 // adviceForNodesDown returns what to do about nodes that are down, and that buckets depend on. A
 // node that may have the only copy of some data has to be started, because a failover would lose
-// that data. unpolled are the nodes that are up, but don't answer in time.
+// that data. The argument unpolled lists the nodes that are up, but don't answer in time.
 func adviceForNodesDown(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, unpolled []string,
 	losses func(nodes []string) (*cluster.UnsafeFailover, error),
@@ -119,9 +119,10 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 	}
 }
 
-// evadesFailover reports whether waiting for a node's automatic failover may never end. A node that
-// keeps coming back restarts the timer each time. A crash loop doesn't, but if its time has run out
-// and the node is still a member, something else prevents the failover.
+// evadesFailover reports whether waiting for a node's automatic failover may never end. A flapping
+// node restarts the failover's timer each time it comes back. For an engine in a crash loop, the
+// timer counts from the first crash instead. So if that timer has expired and the node still hasn't
+// been failed over, something else is preventing the failover.
 func evadesFailover(n health.Node, after time.Duration) bool {
 	if n.CrashingSince.IsZero() {
 		return n.IsFlapping
@@ -207,8 +208,8 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 }
 
 // adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all
-// nodes named in maps are up. held means that some vbuckets need an operator's decision before a
-// rebalance. safe reports whether a node can be failed over.
+// nodes named in maps are up. The argument held means that some vbuckets need an operator's
+// decision before a rebalance. The function safe reports whether a node can be failed over.
 func adviceForMissingCopies(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool,
 ) (ways []cluster.Remedy) {
@@ -235,7 +236,9 @@ func adviceForMissingCopies(
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
-		case !restarting && safe(node): // safe assumes that a survivor that is down has everything
+		// Don't rely on the function safe while a node is restarting. It assumes that a remaining
+		// node which is down still has all its data.
+		case !restarting && safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
 	}

@@ -36,7 +36,9 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 	problems := slices.Clone(in.ClientCheck().Problems)
 	for _, doc := range docs {
 		if in.Guard.Problem(nodes.Change, doc.Name, "") != nil {
-			continue // the hold says more, and the map may be wrong
+			// Skip a held bucket. The status already reports the hold, and the bucket's stored map
+			// may be wrong.
+			continue
 		}
 		for _, node := range doc.Servers {
 			if in.Health.Node(node).RefusesTraffic(doc.Name) && summarise(doc).Nodes[node].Active > 0 {

@@ -23,8 +23,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	return in.ReadStatus(ctx, true)
 }
 
-// ReadStatus is [Inspector.Status]. Without a forecast, it plans no rebalance, and so counts no
-// vbuckets that have to move.
+// ReadStatus is like [Inspector.Status]. If withForecast is false, it saves the work of planning a
+// rebalance, and so doesn't count the vbuckets that would have to move.
 func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster.Status, error) {
 	now := in.Snapshot()
 	status := cluster.Status{Maintenance: in.Maintenance.Now(), State: now.State, Cluster: in.Identity(), Buckets: []cluster.BucketStatus{}}

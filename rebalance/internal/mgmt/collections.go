@@ -136,7 +136,8 @@ func (s *Server) changing(by Author, parse func(http.ResponseWriter, *http.Reque
 	})
 }
 
-// mayChange limits concurrent checks, because each may connect to a node.
+// mayChange checks that the request's user may change the bucket's collections. It limits the
+// number of concurrent checks, because each may connect to a node.
 func (s *Server) mayChange(r *http.Request, bucket string, by Author) error {
 	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)
 	defer cancel()

@@ -17,7 +17,9 @@ func restoreEdit(w http.ResponseWriter, r *http.Request) (collections.Edit, erro
 	body.DisallowUnknownFields()
 	err := body.Decode(&change)
 	return func(m *collections.Manifest) error {
-		_, err := change.Apply(m) // the restore finds the refused additions itself
+		// The list of refused additions isn't needed, because the restoring client finds them
+		// itself.
+		_, err := change.Apply(m)
 		return err
 	}, err
 }
@@ -69,7 +71,8 @@ func editCollection(r *http.Request, m *collections.Manifest) error {
 
 func drop(r *http.Request, m *collections.Manifest) error { return m.Drop(pathName(r)) }
 
-// maxTTLIn checks the settings of a collection in a form, and returns the only one that counts.
+// maxTTLIn returns the maximum TTL from a form with a collection's settings. It refuses settings
+// that aren't supported.
 func maxTTLIn(form map[string][]string) (seconds int64, err error) {
 	for name, values := range form {
 		switch value := values[0]; name {

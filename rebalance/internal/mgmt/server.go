@@ -180,7 +180,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	return s.admitWithin(s.logins.unverified, w, r, bucket)
 }
 
-// admitWithin is like admit. An unverified login needs a slot in room.
+// admitWithin is like admit. An unverified login needs a slot in the semaphore room.
 func (s *Server) admitWithin(room chan struct{}, w http.ResponseWriter, r *http.Request, bucket string) bool {
 	user, password, _ := r.BasicAuth()
 	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)

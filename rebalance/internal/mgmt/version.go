@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// Connectors request the engines' version before they open a stream, and fail if they don't get it.
+// This file reports the engines' version. DCP connectors request that version before they open a
+// stream, and fail if they don't get it.
 
 // errSilent means that no engine has answered. Clients must retry, because a guessed version could
 // be wrong.

@@ -217,9 +217,10 @@ func withDirectory(err error, config cluster.BucketConfig) error {
 // from 8.0 on don't store the list on disk, and older engines ignore the parameter.
 //
 // A node that isn't a server of the bucket gets the list when it joins. Until then it may have old
-// active copies, which would record the new collections and so diverge. A server that has
-// missed a change gets it later too, because the list could drop what a direct write has created.
-// For the same reason, no node gets the list while the bucket is held.
+// active copies, which would record the new collections and so diverge. A server that has missed a
+// change of the collections also gets the list later. Another program may have created a collection
+// directly on that engine, and the stored list would drop it. For the same reason, no node gets the
+// list while the bucket is held.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	name := c.members.OwnName(node)

@@ -72,7 +72,9 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	running := c.reported.on(bucket, doc.Servers)
-	steps := []func(cluster.BucketConfig) cluster.BucketConfig{ // two, because an older standby only prevents the second
+	// Store the kind and the other settings in separate steps. A standby with an older release can
+	// prevent the second step, but mustn't prevent the first.
+	steps := []func(cluster.BucketConfig) cluster.BucketConfig{
 		func(b cluster.BucketConfig) cluster.BucketConfig { return learnKind(running, len(doc.Servers), b) },
 		func(b cluster.BucketConfig) cluster.BucketConfig {
 			if reports := ReportsOf(running, b); len(reports) > 0 && len(reports) == len(doc.Servers) {

@@ -24,7 +24,8 @@ func purposeOfChange(command any) Purpose {
 		if !c.HasManifest {
 			return whileHeld
 		}
-	case enginecmd.DeleteEmpty: // it undoes that, if the node had no copies
+	// DeleteEmpty undoes such a Create, if the node turns out to have no copies.
+	case enginecmd.DeleteEmpty:
 		return whileHeld
 
 	// These end replications, or the claim of an operation that has been stopped.

@@ -143,7 +143,8 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 			return err
 		}
 	}
-	hold := staleness.hold // read before add, after which other goroutines may change age
+	// Read the hold before calling add, which shares the value with other goroutines.
+	hold := staleness.hold
 	s.add(bucket, staleness)
 	return hold
 }

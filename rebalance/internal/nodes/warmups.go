@@ -36,7 +36,7 @@ type Warmups struct {
 type warmup struct {
 	text string
 	at   time.Time
-	// idle is how long progress has had the same readings.
+	// The field progress tracks the readings, and idle is how long they have stayed the same.
 	progress stall.Watch[string]
 	idle     time.Duration
 }

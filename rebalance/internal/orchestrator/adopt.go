@@ -26,8 +26,8 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the lost nodes, listed in the field without, may have run the cluster
-	// since the store was written.
+	// disaster means that the nodes in the field without are lost, and that a manager on their
+	// machines may have changed the cluster since this store was written.
 	disaster bool
 	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
@@ -92,8 +92,10 @@ func (a *adoption) run(ctx context.Context) error {
 	return a.Workers.Start(ctx, a.bucket, doc.Servers)
 }
 
-// doubtRecords treats the store like a restored one, even if it is a plain copy. The manager may
-// then have resumed a rebalance already, which has failed because the bucket is held.
+// doubtRecords discards or corrects the records that are dangerous in an outdated store. For a
+// store that was restored from a backup, that happens at startup. But a plain copy of a store isn't
+// recognised then, so the manager may already have resumed one of its rebalances. That rebalance
+// has failed because the bucket is held, so its retry is cancelled too.
 func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error {
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
@@ -169,7 +171,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		info := answers[node][uint16(vb)]
 		if info.State != mcbp.VBucketActive {
 			holders := lists.Keep(members, func(node string) bool { return answers[node][uint16(vb)].HighSeqno > 0 })
-			// a failover only promotes members of the chain
+			// No copy is active. After a disaster, the only copies with data may be outside the
+			// chain. Put one of them into the chain, because a failover only promotes members of
+			// the chain.
 			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 {
 				chain[len(chain)-1] = holders[0]
 			}
@@ -182,7 +186,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		switch {
 		case known.Active() == node && len(lists.Exclude(known, members...)) == 0:
 			doc.Map[vb] = known.Aligned(doc.Replicas + 1)
-		case len(known) > 0 && known.Active() != node: // another manager has named the nodes
+		// The engine's chain names a different active than this node, so it was written by a
+		// manager that used other names for the nodes. Rebuild the chain from the copies instead.
+		case len(known) > 0 && known.Active() != node:
 			replicas := replicasOf(uint16(vb), settings.NamesOf(a.Members.Active()), answers)
 			doc.Map[vb] = append(vbmap.Chain{node}, replicas...).Aligned(doc.Replicas + 1)
 		case node != chain.Active():
@@ -248,7 +254,9 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if !known {
 		stored = nodes.StoredConfig{}
 	}
-	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) { // the store has missed a raise, at an unknown time
+	// If the engines have a higher maximum TTL than the store, the store has missed a raise. Record
+	// it, although its time is unknown.
+	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}
 	stored.BucketConfig = config

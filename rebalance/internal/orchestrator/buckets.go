@@ -39,7 +39,9 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err != nil {
 		return err
 	}
-	if config.BucketSettings != (cluster.BucketSettings{}) { // engines that had the bucket must have them before clients get in
+	// Engines that already had the bucket still run it with their old settings. They must get the
+	// new ones before clients are admitted.
+	if config.BucketSettings != (cluster.BucketSettings{}) {
 		doc, err := c.Buckets.Get(ctx, config.Name)
 		if err != nil {
 			return err
@@ -82,7 +84,9 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 			return
 		}
 		c.Creator.UndoCreate(context.WithoutCancel(ctx), made, config.Name)
-		if errors.Is(err, cluster.ErrUnknownNode) { // a stored bucket would have kept its servers from being removed
+		// A node can be removed while the bucket is being created, because only a bucket that is in
+		// the store protects its servers from removal.
+		if errors.Is(err, cluster.ErrUnknownNode) {
 			err = fmt.Errorf("%w: a node was removed", cluster.ErrMembersChanging) // the caller starts again without it
 		}
 	}()
@@ -100,12 +104,16 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err := c.Creator.CheckAgents(config); err != nil {
 		return err
 	}
-	if nodes.EngineConfig(config) != nodes.EngineConfig(asked) && len(made) > 0 { // these have just got the wrong settings
+	// KeepSettings may have replaced the requested settings with those of the nodes that already
+	// had the bucket. The other nodes have just created it with the requested ones, so create it
+	// there again.
+	if nodes.EngineConfig(config) != nodes.EngineConfig(asked) && len(made) > 0 {
 		c.Creator.UndoCreate(ctx, made, config.Name)
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
 			return err
 		}
-		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil { // a node may not have deleted it
+		// Check again, because a node may have failed to delete the bucket with the wrong settings.
+		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil {
 			return err
 		}
 	}
@@ -139,7 +147,8 @@ func (c *Control) checkServers(ctx context.Context, servers []string) error {
 }
 
 // storeNewBucket stores a bucket if its servers are still active members. An operation may begin
-// just after that check, so it waits for the write: see [Control.awaitNewBuckets].
+// just after that check. Such an operation waits until the bucket is stored: see
+// [Control.awaitNewBuckets].
 func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfig, doc store.BucketDoc) (store.BucketDoc, error) {
 	done, err := c.storingBucket.Take(ctx, "", "")
 	if err != nil {
@@ -305,7 +314,8 @@ func (c *Control) CheckBucketEdit(ctx context.Context, bucket string, edit clust
 	return change, err
 }
 
-// editWarnings says what an edit costs. doc and after include the edit, but needn't be stored.
+// editWarnings returns warnings about the consequences of an edit. The arguments doc and after
+// describe the bucket with the edit applied, even if the edit hasn't been stored.
 func (c *Control) editWarnings(
 	ctx context.Context, doc store.BucketDoc, after cluster.BucketConfig, edit cluster.BucketEdit,
 ) (warnings []string, err error) {
@@ -441,8 +451,8 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc, quot
 // hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
 const hashedVBuckets = 1 << 15
 
-// limitsOf returns a bucket's limitations, in one sentence each. strict are the nodes whose KV
-// engines refuse durable writes with that many replicas.
+// limitsOf returns a bucket's limitations, in one sentence each. The argument strict lists the
+// nodes whose KV engines refuse durable writes with that many replicas.
 func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
 	if bits.OnesCount(uint(vbuckets)) != 1 {
 		limits = append(limits, fmt.Sprintf(
@@ -511,7 +521,9 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	if err := e.Exclusively(ctx, e.erase); err != nil {
 		return change, err
 	}
-	if !e.deletes { // the replicas are empty, and have no streams yet; the status shows what cannot be repaired
+	// After a flush, the replicas are empty and have no streams, so run the janitor. Problems that
+	// it can't repair are left to the status.
+	if !e.deletes {
 		_, err = c.repairChanged(ctx, reasonFlushed, e.bucket)
 		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
 			return change, err

@@ -109,7 +109,9 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
-	if !errors.As(report.Err, new(*cluster.DivergedCopies)) { // otherwise the operator decides about those, and starts again
+	// Keep the janitor's reservations if the rebalance failed because of diverged copies. The
+	// operator will decide about those copies, and then start the rebalance again.
+	if !errors.As(report.Err, new(*cluster.DivergedCopies)) {
 		o.Janitor.EndReservations()
 	}
 	o.Snapshot.addReport(report)

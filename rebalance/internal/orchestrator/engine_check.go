@@ -88,7 +88,10 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.newID = found.Engine
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
-	if change.isFollowed { // the engine may have passed for a member that has since moved on
+	// When the change comes from a list of all wanted nodes, the engine may sit at another member's
+	// former address, and may have been taken for that member. So its use as a member proves
+	// nothing.
+	if change.isFollowed {
 		facts.usedAsMember = false
 	}
 	oldAgent, _ := c.Router.Remote.Peer(from.Name)
@@ -124,7 +127,7 @@ const probeTimeout = time.Second
 // checkPorts checks that a node's other ports lead to the engine that has answered. The manager
 // reaches an engine through its agent or its system port, but clients use the node's address, and
 // other nodes use its system port. The result why describes a port that leads to another engine, or
-// is "". silent maps each unresponsive address to its error.
+// is "". The result silent maps each unresponsive address to its error.
 func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {

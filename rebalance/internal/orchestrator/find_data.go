@@ -36,7 +36,9 @@ func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData 
 	names := changes.names()
 	hasData, silent = engineconn.Each(names, func(name string) (bool, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		trial.Name += "?" // a change of address may be trying the node too
+		// Use a temporary name of our own, because a concurrent change of address may be using the
+		// usual one.
+		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		defer c.Engines.Forget(trial.Name)
 		found, err := c.hasDataOf(ctx, name, trial.Name)

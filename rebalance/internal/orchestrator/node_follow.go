@@ -37,7 +37,9 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		trial.Name += "?" // a change of address may be trying the node too
+		// Use a temporary name of our own, because a concurrent change of address may be using the
+		// usual one.
+		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
 			return struct{}{}, unreachableError(name, err)
@@ -47,7 +49,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	return silent, context.Cause(ctx)
 }
 
-// trialContext limits the wait for wanted nodes, and leaves the caller time for a step.
+// trialContext returns the context for querying nodes at their wanted addresses. It takes at most
+// half of the time that ctx has left, so that the caller can still act on the answers.
 func trialContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	timeout := nodes.IdentifyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -117,9 +120,10 @@ func displace(from cluster.Node) addressChange {
 	return addressChange{from: from, to: to, isDisplaced: true}
 }
 
-// possible returns the changes that weren't refused, and displaces the members whose addresses they
-// take. Only a node's copies can prove that it has taken an address, so a node without data can't
-// displace a member with data; such a node is added to refused.
+// possible returns the changes that weren't refused. If one of them takes another member's address,
+// the result also has a change that displaces that member. Only a node's copies can prove that it
+// has taken an address, so a node without data can't displace a member with data; such a node is
+// added to refused.
 func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges

@@ -266,8 +266,9 @@ func (c *Control) CheckGracefulFailover(ctx context.Context, names []string) (*c
 	return c.CheckFailover(ctx, cluster.FailoverRequest{Nodes: names, Force: true})
 }
 
-// checkFindings refuses to let nodes leave if that would promote a copy that may be wrong, or give
-// up one that may be right.
+// checkFindings checks a graceful failover against the recorded findings about differing or
+// unreadable copies. It refuses to let the nodes leave if that would promote a copy that may be
+// wrong, or give up one that may be right.
 func (c *Control) checkFindings(ctx context.Context, leaving []string) error {
 	docs, err := c.Buckets.List(ctx)
 	for _, doc := range docs {

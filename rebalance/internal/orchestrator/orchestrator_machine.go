@@ -256,7 +256,9 @@ func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEff
 	return effects
 }
 
-// maxFollowUps keeps a replica that never catches up from undoing a maintenance window.
+// maxFollowUps limits the periodic janitor runs that are allowed during a maintenance window to
+// finish the repair of a node with a new address. Without a limit, a replica that never catches up
+// would keep the janitor running for the whole window.
 const maxFollowUps = 30
 
 // handleMovedNodeUp repairs a node that has become reachable at its new address during a

@@ -75,7 +75,7 @@ type records struct {
 }
 
 // save stores a report, deletes the record of the running rebalance, and finally calls the function
-// then. Wait for r.saving before closing the store.
+// that is passed as its second argument. Wait for r.saving before closing the store.
 func (r *records) save(report cluster.Report, then func()) {
 	r.inBackground(func() {
 		defer then()

@@ -118,8 +118,9 @@ func (c *Control) Child() supervisor.ChildSpec {
 // orphanTimeout matches the time that a supervisor gives a worker to stop.
 const orphanTimeout = 5 * time.Second
 
-// endOrphan ends the orchestrator of a supervisor that was killed. It traps exits, so it may still
-// have its name, and failed starts would use up the tree's restarts at once.
+// endOrphan stops an orchestrator that has outlived its supervisor. The orchestrator traps exits,
+// so after its supervisor was killed, it may still hold its registered name. Every start of a new
+// orchestrator would then fail, and quickly use up the tree's allowed restarts.
 func (c *Control) endOrphan(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, orphanTimeout)
 	defer cancel()

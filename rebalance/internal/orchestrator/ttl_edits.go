@@ -70,8 +70,9 @@ func (c *Control) editTTLsLocked(ctx context.Context, lock publish.CollectionsLo
 	return edit(e)
 }
 
-// editBucketTTL carries out an edit that names the bucket's limit. A raise only succeeds once all
-// servers have it: the caller will write documents that a replica with the old limit would shorten.
+// editBucketTTL carries out an edit that sets the bucket's limit. An edit that raises the limit
+// only succeeds once all servers have the new one. The caller may go on to write documents with
+// longer TTLs, and a replica that still had the old limit would make them expire early.
 func (e ttlEdit) editBucketTTL(ctx context.Context, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
 	if err := e.checkEdit(ctx, e.doc, edit); err != nil {
 		return change, err
@@ -159,7 +160,8 @@ func (e ttlEdit) checkLimits(next maxttl.Limits) error {
 	return nil
 }
 
-// check also refuses limits that an existing copy might apply wrongly for now.
+// check is like checkLimits, but also refuses limits that an existing copy might apply wrongly
+// until it has caught up with earlier edits.
 func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 	if err := e.checkLimits(next); err != nil {
 		return err

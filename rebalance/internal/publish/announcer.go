@@ -31,8 +31,8 @@ const AnnounceInterval = 30 * time.Second
 type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
-	// announceSoon checks one bucket until that is allowed and has reached the node, unless the
-	// regular check is due first.
+	// announceSoon asks for an early check of one bucket. The check is repeated until the guard
+	// allows it and it has reached the node, or until the regular check is due.
 	announceSoon struct {
 		bucket, node string
 		waited       time.Duration

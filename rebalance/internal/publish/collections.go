@@ -111,7 +111,8 @@ func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Ma
 // readOnly is a [collections.Bucket] that can also be read while it is held.
 type readOnly struct{ *manifests }
 
-// Load ignores the record of an outdated store, which may be that of an earlier bucket.
+// Load returns an empty record if the store is known to be outdated, because the stored record may
+// then belong to an earlier bucket with the same name.
 func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []string, err error) {
 	r, servers, err = m.load(ctx)
 	if err == nil && errors.As(m.Guard.Bucket(ctx, m.bucket), new(*cluster.StoreOlderError)) {
@@ -120,8 +121,9 @@ func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []str
 	return r, servers, err
 }
 
-// forClient doesn't wait for nodes that are known to be dead, since that would delay all who wait
-// for the lock.
+// forClient returns access to the manifests on a bucket's servers, for a client's request. It skips
+// nodes that are known to be dead, because waiting for them would delay everyone who needs the
+// bucket's lock.
 func (p *Publisher) forClient(bucket string) *manifests {
 	servers := func(doc store.BucketDoc) []string { return doc.Servers }
 	return &manifests{Publisher: p, bucket: bucket, choose: servers, readTimeout: min(p.Limit, clientReadTimeout), skipsGone: true}
@@ -311,8 +313,8 @@ func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	return err
 }
 
-// setManifest replaces a node's manifest, which had the uid has. Its errors are those of
-// [collections.Bucket].
+// setManifest replaces a node's manifest, whose uid is given in the argument has. Its errors are
+// those of [collections.Bucket].
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, has uint64, m collections.Manifest) error {
 	set := enginecmd.SetManifest{Manifest: kv.Manifest{UID: m.UID, Text: m.Text()}}
 	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, set)

@@ -15,8 +15,8 @@ import (
 // of an earlier bucket on disk. In that case FirstManifest sets a default manifest with a higher
 // uid on all nodes, and returns it. Otherwise it returns nil.
 //
-// used are the nodes that have found data in the bucket's files. If there are any, nothing is sent,
-// because the bucket keeps their collections.
+// The argument used lists the nodes that have found data in the bucket's files. If there are any,
+// nothing is sent, because the bucket keeps their collections.
 func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes, used []string) ([]byte, error) {
 	found, unread := engineconn.Each(nodes, func(node string) (collections.Manifest, error) {
 		m, _, err := p.readManifest(ctx, bucket, node, enginecmd.ReadManifest{})
@@ -52,7 +52,9 @@ func newest(found map[string]collections.Manifest, nodes []string) collections.M
 	return m
 }
 
-// checkKeepsCollections refuses a node without data whose manifest would replace that of the data.
+// checkKeepsCollections protects the collections of existing data. It fails if a node without data
+// has a different manifest whose uid is at least as high, because that manifest would replace the
+// one on the nodes with data.
 func checkKeepsCollections(found map[string]collections.Manifest, used []string) error {
 	kept := newest(found, used)
 	for _, node := range slices.Sorted(maps.Keys(found)) {

@@ -122,7 +122,9 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		case l.Engine != "": // otherwise the caller may be removing the identity
+		// The engine's list is up to date. A list without an identity is written anyway, because
+		// the caller may have just cleared that identity.
+		case l.Engine != "":
 			return nil
 		}
 	}

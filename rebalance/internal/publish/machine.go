@@ -396,7 +396,8 @@ func (m *machine) handleMapSent(at target, revision int64, err error) []effect {
 		}
 		m.advance(pub, at, l)
 	case l.leaving:
-		// The node has no more data and may be switched off.
+		// Don't retry on a node that is leaving. It has no more data, and may have been switched
+		// off.
 		m.drop(pub, at)
 	default:
 		l.mayArriveLate = true

@@ -102,7 +102,8 @@ func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 	}}, nil
 }
 
-// pooled is a [vbstream.Engine] that saves each reading a connection of its own.
+// pooled is a [vbstream.Engine] that sends its queries over the agent's shared connections, so that
+// reading a copy needs no extra connection for them.
 type pooled struct {
 	*enginecmd.Pool
 	bucket string

@@ -84,7 +84,9 @@ func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 			}
 			g.unknown = load != g.known
 		}
-		if g.unknown && !led { // also at producers, where a connection would replace the new agent's
+		// This also refuses connections to producers, because a producer would drop the new agent's
+		// connection in favour of ours.
+		if g.unknown && !led {
 			return errUnknownLoad
 		}
 		return nil

@@ -268,7 +268,9 @@ func (h *Host) Close(ctx context.Context) error {
 	} else if h.listener != nil {
 		_ = h.listener.Close()
 	}
-	h.unregister.Do(func() { // later, the metrics' names may belong to the next agent
+	// Only unregister once. By the time of a second Close, another agent may have registered
+	// metrics with the same names.
+	h.unregister.Do(func() {
 		for _, collector := range h.metrics {
 			h.Metrics.Unregister(collector)
 		}
@@ -320,14 +322,16 @@ func (s *serverProcess) Init(c *actors.Context) error {
 	return s.open(c)
 }
 
-// closeAtExit covers a kill and a failed start, which both skip Terminate.
+// closeAtExit arranges for the server to be closed when the process exits. Terminate isn't enough,
+// because it doesn't run if the process is killed or fails to start.
 func (s *serverProcess) closeAtExit(c *actors.Context) {
 	c.Go(func(ctx context.Context) any {
 		<-ctx.Done()
 		s.close()
 		return nil
 	})
-	if !c.Self().Alive() { // Go may have done nothing
+	// If the process is already dead, c.Go may not have started the function above.
+	if !c.Self().Alive() {
 		s.close()
 	}
 }
@@ -432,7 +436,8 @@ func (h *Host) reportStopping(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, stoppingTimeout)
 	defer cancel()
-	for range 2 { // a manager that asks again has received the first answer
+	// Wait for two answers. The first may get lost, but a manager that asks again has received it.
+	for range 2 {
 		select {
 		case <-h.reportedStopping:
 		case <-ctx.Done():

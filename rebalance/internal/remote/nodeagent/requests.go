@@ -269,7 +269,9 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 	if err := s.file.save(leader{}); err != nil {
 		return nil, err
 	}
-	if err := s.Stops.SetRemoved(true); err != nil { // a handover then ends in a timeout
+	// If the removal can't be recorded, the only harm is that a later handover waits until it times
+	// out.
+	if err := s.Stops.SetRemoved(true); err != nil {
 		s.Log.Warn("removal_not_recorded", "err", err)
 	}
 	s.mu.Lock()
