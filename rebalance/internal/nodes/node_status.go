@@ -127,6 +127,11 @@ func (n *Nodes) notReady(ctx context.Context, name string) error {
 	if err := n.Guard.Pass(ctx, await, "", name); err != nil {
 		return err
 	}
+	// The janitor and other operations skip a node that the health monitor takes for gone, so the
+	// caller has to wait until the monitor has reconnected too.
+	if n.Health.Node(name).Gone() {
+		return errors.New("it answers, but the health check has not reached it again yet")
+	}
 	docs, err := n.Buckets.List(ctx)
 	if err != nil {
 		return err
