@@ -29,7 +29,7 @@ type engineCommand struct {
 
 	HandOver bool         `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. Machines take turns. For patching tools, ExecStop and preStop hooks; also looks for agent.yaml in /etc/shearpin. Exits with 1 if the handover is declined or incomplete."`
 	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s. 0 and infinity mean 1h, or 9m for a certain stop."`
-	Certain  *bool        `negatable:"" help:"With --hand-over: the engine will stop whatever the result, as in a stop hook. Otherwise the call asks for permission, and waits until the cluster can spare the machine. By default, only calls in ExecStop or in a pod count as certain."`
+	Certain  *bool        `negatable:"" help:"With --hand-over: the engine will stop whatever the result, as in a stop hook. Otherwise the call asks for permission, and waits until the cluster can spare the machine. By default, only calls in ExecStop count as certain. A call in a pod also hands over at once, but fails if the cluster can't spare the machine."`
 
 	// RecordErrors makes this process the reader of a daemon's standard error.
 	RecordErrors string `hidden:""`
