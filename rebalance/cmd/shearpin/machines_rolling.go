@@ -190,7 +190,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	}
 	if stalled := notPersisting(status); len(stalled) > 0 && work.InPlace {
 		return nil, fmt.Errorf("a restart in place would lose the changes that %s only has in memory: "+
-			"shearpin status says how to save them", advice.And(stalled))
+			"the status says how to save them", advice.And(stalled))
 	}
 	if err := checkCertificates(status, work); err != nil {
 		return nil, err

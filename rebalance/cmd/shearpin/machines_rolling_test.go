@@ -183,6 +183,7 @@ func lockedOut(kind rebalance.ProblemKind, nodes ...string) (all []rebalance.Hea
 func TestAProblemOfClientsDoesNotBlockItsOwnCure(t *testing.T) {
 	const connection, certificate = rebalance.ProblemConnection, rebalance.ProblemCertificate
 	management := []rebalance.HealthProblem{{Kind: certificate, Nodes: []string{"n1"}, IsManagement: true}}
+	differing := append(lockedOut(connection, "n0"), lockedOut(rebalance.ProblemTraffic, "n2")...)
 	for name, test := range map[string]struct {
 		problems []rebalance.HealthProblem
 		want     string
@@ -190,7 +191,7 @@ func TestAProblemOfClientsDoesNotBlockItsOwnCure(t *testing.T) {
 		"all nodes have it":              {lockedOut(connection, "n0", "n1", "n2"), ""},
 		"only n0 has it":                 {lockedOut(connection, "n0"), ""},
 		"an earlier restart caused it":   {lockedOut(connection, "n2"), "n2 locks clients out"},
-		"n2 has another one":             {append(lockedOut(connection, "n0"), lockedOut(rebalance.ProblemTraffic, "n2")...), "n2 locks clients out"},
+		"n2 has another one":             {differing, "n2 locks clients out"},
 		"the management port has it":     {management, ""},
 		"n0 couldn't replicate any more": {lockedOut(certificate, "n0", "n2"), "n2 locks clients out"},
 	} {

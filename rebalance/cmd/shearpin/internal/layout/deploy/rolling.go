@@ -311,14 +311,15 @@ func (r *roller) rebalanceWhenUp() string {
 	return r.wait("--idle --up") + "; confirm_lock; " + r.shearpin("rebalance")
 }
 
-// settle adds a step that waits for a settled cluster. The argument excuse is a flag that says which
-// problems don't count.
+// settle adds a step that waits for a settled cluster. The argument excuse is a flag that says
+// which problems don't count.
 func (r *roller) settle(excuse string, conditions ...Condition) {
 	flags := "--settled"
 	if r.Package != "" {
 		flags += " --ignore-full-caches"
 	}
-	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait(flags+" "+excuse)), conditions...)
+	flags += " " + excuse
+	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait(flags)), conditions...)
 }
 
 func (r *roller) shearpin(args string) string {

@@ -75,7 +75,7 @@ func (m team) recorded() string {
 
 func TestAnotherOperatorContinuesARollingRestart(t *testing.T) {
 	m := newTeam(t)
-	assert.Equal(t, "machines record-restart --unfinished --run --config ./ann", m.recorded(), "the command may hold secrets")
+	assert.Equal(t, "machines record-restart --unfinished --run --node n1 --config ./ann", m.recorded(), "the command may hold secrets")
 	assert.Equal(t, "n1 n2", m.restart("bob"))
 	assert.Equal(t, "machines record-restart --config ./bob", m.recorded())
 	assert.Equal(t, []int{1, 1, 1}, m.commands())
