@@ -665,12 +665,12 @@ tests:
             exp_annotations:
               summary: 'New clients cannot work on node n1: certificate'
               description: Open connections may still work, but an application that starts now fails. shearpin status has the cause and the cure.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#clients-that-cant-connect
           - exp_labels: {severity: critical, kind: management}
             exp_annotations:
               summary: 'New clients cannot work: management'
               description: Open connections may still work, but an application that starts now fails. shearpin status has the cause and the cure.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#clients-that-cant-connect
   - input_series:
       - {series: 'shearpin_node_problem{node="n1",problem="not_persisting"}', values: _x10 1 stale _x18 1x60}
       - {series: 'shearpin_node_problem{node="n2",problem="not_persisting"}', values: 1x90}
@@ -686,7 +686,7 @@ tests:
             exp_annotations:
               summary: Node n1 has stopped writing to disk
               description: Its latest changes are only in memory, so don't restart its engine yet. shearpin status says how to save them.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#an-engine-that-doesnt-write-to-disk
   - input_series:
       - {series: 'shearpin_bucket_unpersisted_age_seconds{bucket="orders",node="n1"}', values: 0x10 299x18 300x60}
       - {series: 'shearpin_bucket_unpersisted_age_seconds{bucket="orders",node="n2"}', values: 900x90}
@@ -701,7 +701,7 @@ tests:
             exp_annotations:
               summary: Changes to orders have waited for the disk of node n1 for five minutes
               description: A crash would lose them on that node. Its disk is too slow or full, or its engine has stopped writing this bucket.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#an-engine-that-doesnt-write-to-disk
   - input_series:
       - {series: 'shearpin_port_certificate_expiry_timestamp_seconds{node="n1",addr="db1:11207"}', values: 9999999x30 100000x60}
       - {series: 'shearpin_certificate_expiry_timestamp_seconds', values: 9999999x60 100000x30}

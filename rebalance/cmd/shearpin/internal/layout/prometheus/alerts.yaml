@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: 'New clients cannot work{{ with $labels.node }} on node {{ . }}{{ end }}: {{ $labels.kind }}'
           description: Open connections may still work, but an application that starts now fails. shearpin status has the cause and the cure.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#clients-that-cant-connect
       - alert: ShearpinNodeNotPersisting
         expr: shearpin_node_problem{problem="not_persisting"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m
@@ -131,14 +131,14 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} has stopped writing to disk'
           description: Its latest changes are only in memory, so don't restart its engine yet. shearpin status says how to save them.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#an-engine-that-doesnt-write-to-disk
       - alert: ShearpinChangesNotPersisted
         expr: shearpin_bucket_unpersisted_age_seconds >= 300 unless on (node) shearpin_node_problem{problem="not_persisting"} == 1
         labels: {severity: warning}
         annotations:
           summary: 'Changes to {{ $labels.bucket }} have waited for the disk of node {{ $labels.node }} for five minutes'
           description: A crash would lose them on that node. Its disk is too slow or full, or its engine has stopped writing this bucket.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#nodes
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#an-engine-that-doesnt-write-to-disk
       - alert: ShearpinNodeFull
         expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m
