@@ -317,7 +317,7 @@ func refusal(answer *http.Response, where string) error {
 	return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
 }
 
-// completeOlderProblem fills in the fields that managers older than 1.3 don't send. It recognizes
+// completeOlderProblem fills in the fields that managers older than 1.3 don't send. It recognises
 // the cases by the message texts of those releases.
 func completeOlderProblem(p *Problem, r *http.Request) {
 	switch {

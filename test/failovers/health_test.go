@@ -125,6 +125,7 @@ func TestACrashLoopWhoseFailoverIsRefusedIsOneIncident(t *testing.T) {
 
 func TestOtherShortOutagesCauseNoFailover(t *testing.T) {
 	long.Only(t)
+	t.Parallel()
 	for name, outages := range map[string]func(c watchedCluster){
 		"only two crashes follow a start": func(c watchedCluster) {
 			for range 3 {
@@ -262,6 +263,7 @@ func TestARestartEndsTheProblemOfAStoppedFlusher(t *testing.T) {
 // persists the writes to another bucket.
 func TestAComparisonWaitsForASlowDisk(t *testing.T) {
 	long.Only(t)
+	t.Parallel()
 	for name, writesPerSecond := range map[string]int{"slow": 6, "hung": 0} {
 		t.Run(name, func(t *testing.T) {
 			inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {

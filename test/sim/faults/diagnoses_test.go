@@ -202,4 +202,3 @@ func (w *world) checkStall(m *machine, v *vigil, status rebalance.Status) {
 		w.accusef("the flusher of %s has stopped, but it isn't failed over: %s", m.name, w.statusJSON())
 	}
 }
-
