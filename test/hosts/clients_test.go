@@ -37,9 +37,12 @@ func (c *busyCluster) expireEngine(h *host) {
 
 // awaitLockOut waits until the status says of every node that new clients can't connect to it.
 func (c *busyCluster) awaitLockOut() {
-	for _, h := range c.hosts {
-		c.awaitStatus(h.node() + ": " + lockedOut)
-	}
+	c.eventually(func(t *assert.CollectT) {
+		output, _ := c.try("shearpin status --json") // its exit status is not the point
+		for _, h := range c.hosts {
+			assert.Contains(t, output, h.node()+": "+lockedOut)
+		}
+	})
 	c.stops("shearpin wait --healthy --timeout 2s", lockedOut)
 }
 
