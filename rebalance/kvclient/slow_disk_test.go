@@ -1,6 +1,7 @@
 package kvclient_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -13,10 +14,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 )
 
@@ -98,4 +101,42 @@ func TestDurableWritesDoNotCollapseWhenTheirQueueIsTooLong(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Each write takes 100 ms, so the last of three in a queue finishes after 300 ms.
+func TestDurableWritesThatCanMeetTheirDeadlinesKeepTheirPlace(t *testing.T) {
+	prepares := fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPPrepare}}
+	slow := fault.Rule{Match: prepares, Do: fault.Delay{For: 100 * time.Millisecond}}
+	withSlowWrites(t, rebalance.BucketConfig{VBuckets: 1}, slow, func(t *testing.T, c *distant) {
+		require.NoError(t, writes["SetDurably"](t.Context(), c.Client, "k", ""))
+		deadlines := []time.Duration{350 * time.Millisecond, time.Minute, time.Minute}
+		keepWriting(len(deadlines), 3*time.Second, time.Millisecond, func(writer int) {
+			assert.NoError(t, writes["SetDurably"](within(t, deadlines[writer]), c.Client, "k", ""))
+		})
+	})
+}
+
+func TestAnEarlierStallDoesNotHideThatConnectionsWereLost(t *testing.T) {
+	withLosableConnections(t, func(t *testing.T, client *kvclient.Client, lose func()) {
+		stalled := func(ctx context.Context, node *kv.Client, vb uint16) error {
+			<-time.After(2 * time.Second)
+			_, err := node.Set(ctx, vb, "burst", nil, 0, 0, 0)
+			return err
+		}
+		var writers sync.WaitGroup
+		for i := range 50 {
+			writers.Go(func() { assert.NoError(t, client.Do(t.Context(), fmt.Sprint("burst", i), stalled)) })
+		}
+		actortest.Elapse(20 * time.Second)
+		lose()
+		for i := range 50 {
+			actortest.Elapse(100 * time.Millisecond)
+			writers.Go(func() {
+				if err := writes["Do"](aSecond(t), client, fmt.Sprint(i), ""); i >= 5 {
+					assert.NoError(t, err, i)
+				}
+			})
+		}
+		writers.Wait()
+	})
 }

@@ -256,15 +256,16 @@ func (n *nodeWrites) release(lock *keyLock) {
 // passOverLateWrites reorders a queue that has waited for the lock, if the lock's durable write has
 // just finished. waiting is the phase in which locks wait in that queue.
 //
-// A durable write is late if it has less time left than twice what the finished one took. If the
-// queue begins with late writes, the first lock behind them goes to the front. Otherwise, in a long
-// queue, each write would be sent just before its deadline, and nearly all would time out. All
-// these calls are unsent, so they need no order.
+// A durable write is late if it has less time left than the finished one took, plus a quarter. A
+// wider margin would fail writes that could still succeed. If the queue begins with late writes,
+// the first lock behind them goes to the front. Otherwise, in a long queue, each write would be
+// sent just before its deadline, and nearly all would time out. All these calls are unsent, so they
+// need no order.
 func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
 	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return
 	}
-	needed := time.Now().Add(2 * lock.lane.took)
+	needed := time.Now().Add(lock.lane.took + lock.lane.took/4)
 	i := slices.IndexFunc(queue, func(other *keyLock) bool {
 		isLate := other.kind == DurableWrite && !other.deadline.IsZero() && other.deadline.Before(needed)
 		return !isLate || other.phase != waiting

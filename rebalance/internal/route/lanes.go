@@ -78,14 +78,15 @@ type lane struct {
 	keysInDoubt int
 	// since is when the lane last changed from idle to busy, or from busy to idle.
 	since time.Time
-	// took is how long the lane was busy before it last became idle.
-	took time.Duration
+	// finished is when the lane last became idle, and took is how long it had been busy until then.
+	finished time.Time
+	took     time.Duration
 }
 
 // addCalls adds count, which may be negative, to the lane's calls.
 func (l *lane) addCalls(count int) {
 	if l.calls+count == 0 {
-		l.took = time.Since(l.since)
+		l.finished, l.took = time.Now(), time.Since(l.since)
 	}
 	if l.calls == 0 || l.calls+count == 0 {
 		l.since = time.Now()
@@ -196,13 +197,15 @@ func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 // usualWait returns how long a write of this kind may take on a healthy connection, judging by the
 // lanes that were used recently. A durable write waits for replicas and disks, and so may a
 // callback. A plain write waits for neither.
+//
+// A slow write is forgotten after a few times its own duration. Otherwise one stall would keep the
+// client from noticing lost connections for long afterwards.
 func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	if kind == PlainWrite {
 		return 0
 	}
-	recently := time.Now().Add(-idleTimeout)
 	for _, l := range n.lanes[kind] {
-		if l.since.After(recently) {
+		if time.Since(l.finished) < 4*l.took {
 			longest = max(longest, l.took)
 		}
 	}
