@@ -18,7 +18,10 @@ func (c *Cluster) newClientCheck() *clientcheck.Checker {
 // clientPorts returns the ports that clients are told to use, and whether their nodes are up.
 func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	ports := map[clientcheck.Port]bool{}
-	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true}
+	// The default port is on the loopback interface, so clients on other machines work without it.
+	given := c.config.Management
+	isDefault := given.Listen == "" && given.Advertise == "" && given.Listener == nil
+	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true, IsOptional: isDefault}
 	managementHost, _, _ := net.SplitHostPort(management.Addr)
 	for _, node := range c.members.Active() {
 		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = c.health.Node(node.Name).State == NodeUp

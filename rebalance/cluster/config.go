@@ -47,7 +47,7 @@ type Config struct {
 	// TLS encrypts the connections to all nodes. Nil means plain TCP, unless TLSSource is set.
 	TLS *tls.Config
 	// TLSSource replaces TLS. It is called for each connection, so certificates can change while
-	// the cluster is open. See [kv.Endpoint] and [kv.TLSFiles].
+	// the cluster is open. It must not block. See [kv.Endpoint] and [kv.TLSFiles].
 	TLSSource func() (*tls.Config, error)
 	// Peers returns this manager's certificate and the CA that signed the agents' certificates. It
 	// is called for each connection to an agent. Nil means no encryption, which agents accept only
@@ -59,7 +59,8 @@ type Config struct {
 	// AllowPlainAuth allows sending the password over an unencrypted connection. Connections within
 	// this machine need it too.
 	AllowPlainAuth bool
-	// Dial opens all connections; nil means a net.Dialer.
+	// Dial opens all connections, and must return soon after its context ends. Nil means a
+	// net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// LookupHost returns the addresses of a host, as [net.Resolver.LookupHost] does. While it is
 	// slow or fails, the last known addresses are used. Each call has a timeout of 30 s, and may

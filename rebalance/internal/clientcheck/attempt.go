@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -26,9 +27,18 @@ const attemptTimeout = 10 * time.Second
 // maxAnswer limits how much of the management port's answer is read.
 const maxAnswer = 16 << 10
 
-// try connects to a port, and makes one request that needs no login. The request matters, because
-// an engine without a free connection accepts the socket before it closes it.
-func (o *Options) try(ctx context.Context, port Port) result {
+// try makes an attempt on a port. It recovers from a panic in the embedding program's TLS
+// settings, because repeated crashes of this process would restart failovers and rebalances too.
+func (o *Options) try(ctx context.Context, port Port) (r result) {
+	if crash := task.Guard(o.Log, func() error { r = o.connect(ctx, port); return nil }); crash != nil {
+		return result{isInconclusive: true, reason: printable.Line(crash.Error())}
+	}
+	return r
+}
+
+// connect connects to a port, and makes one request that needs no login. The request matters,
+// because an engine without a free connection accepts the socket before it closes it.
+func (o *Options) connect(ctx context.Context, port Port) result {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	conn, err := o.Dial(ctx, "tcp", port.Addr)
@@ -70,6 +80,9 @@ func (o *Options) encrypt(ctx context.Context, conn net.Conn, port Port) (net.Co
 		return nil, result{isInconclusive: true, reason: fmt.Sprintf("its own TLS settings can't be used: %v", err)}
 	}
 	host, _, _ := net.SplitHostPort(port.Addr)
+	if own.ServerName != "" && !port.IsManagement {
+		host = own.ServerName // the port may choose its certificate by this name
+	}
 	// judgeChain verifies the certificates after the handshake, because the handshake's own errors
 	// don't distinguish an expired issuer from an unknown one. Skipping the verification here is
 	// safe, because nothing secret is sent.

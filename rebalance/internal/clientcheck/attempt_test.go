@@ -159,3 +159,25 @@ func TestCertificatesAreJudgedAsByAClient(t *testing.T) {
 		})
 	}
 }
+
+// A server with several certificates chooses one by the name that the client asks for.
+func TestTheConfiguredNameIsAskedFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		root, trusted := issue(t, "root", day, nil), x509.NewCertPool()
+		trusted.AddCert(root.Leaf)
+		server := &tls.Config{Certificates: []tls.Certificate{*issue(t, "default", day, root), *issue(t, "kv", day, root)}}
+		own := &tls.Config{RootCAs: trusted, ServerName: "kv"}
+		r := tryServer(t, enginePort, own, func(conn net.Conn) { answerHello(tls.Server(conn, server)) })
+		assert.Empty(t, r.reason)
+	})
+}
+
+func TestAPanicInTheTLSSettingsOnlyMakesAnAttemptInconclusive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := &tls.Config{Certificates: []tls.Certificate{*issue(t, "n0", day, nil)}, ClientAuth: tls.RequireAnyClientCert}
+		own := &tls.Config{GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { panic("a bug") }}
+		r := tryServer(t, enginePort, own, func(conn net.Conn) { answerHello(tls.Server(conn, server)) })
+		assert.True(t, r.isInconclusive)
+		assert.Contains(t, r.reason, "a bug")
+	})
+}

@@ -40,6 +40,8 @@ type Port struct {
 	Node         string
 	Addr         string
 	IsManagement bool
+	// IsOptional means that clients can work without the port, so its failures only cause a warning.
+	IsOptional bool
 }
 
 // result is the outcome of one attempt to connect. The zero value is a success without TLS.
@@ -112,6 +114,9 @@ func (m machine) handleResult(port Port, r result, now time.Time) {
 	h := m[port]
 	if h == nil {
 		return // the node has been removed meanwhile
+	}
+	if port.IsOptional && r.failure != "" {
+		r.failure, r.isInconclusive = "", true
 	}
 	if r.isInconclusive != h.last.isInconclusive {
 		h.failures = 0

@@ -120,3 +120,14 @@ func TestTheManagementPortRepeatsNoWarningOfAnEngine(t *testing.T) {
 	m.handleResult(management, result{first: certificate{"control", now.Add(time.Hour), "own"}}, now)
 	assert.Len(t, m.report(now).Warnings, 2)
 }
+
+func TestAPortThatNobodyHasConfiguredOnlyCausesAWarning(t *testing.T) {
+	w := newWatched(Port{Addr: "127.0.0.1:40000", IsManagement: true, IsOptional: true})
+	for range 10 {
+		w.attempt(refused)
+	}
+	report := w.report(w.now)
+	assert.Empty(t, report.Problems)
+	require.Len(t, report.Warnings, 1)
+	assert.Contains(t, report.Warnings[0].Text, refused.reason)
+}
