@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 )
@@ -31,8 +32,10 @@ import (
 // NamePrefix, as the key of the actor's journal. The key of a child is "name/child". The start then
 // waits until no persistent actor of an earlier process with that name is running, so that nothing
 // is added to a journal after it has been replayed. For the same reason, a continuation of
-// ReenterAfter is dropped if its persistent actor has stopped and the process has exited. Without a
-// name, the key changes with each start, and a warning is logged once for each type of actor.
+// ReenterAfter is dropped if its persistent actor has stopped and the process has exited. If an
+// earlier actor has handled Stopping but its children don't stop, the start goes ahead after 5 s,
+// or after half of the init timeout if that is sooner. That actor then never gets Stopped. Without
+// a name, the key changes with each start, and a warning is logged once for each type of actor.
 //
 // The start fails if the program is built with a version of Proto.Actor whose internals differ from
 // those of the versions listed in docs/actors.md.
@@ -48,6 +51,8 @@ type actorProcess struct {
 	*bridge
 	props   *actor.Props
 	adapter *adapter
+	// initTimeout is the timeout of the process's start. It is negative if there is none.
+	initTimeout time.Duration
 	// id is the ID under which the actor is spawned. No other incarnation has it.
 	id          string
 	pid, parent *actor.PID

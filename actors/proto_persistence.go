@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
@@ -30,6 +31,9 @@ import (
 //     takes the claim at its first message, and releases it when it has stopped.
 //   - An actor whose process has exited can't take a claim.
 //   - A process only spawns its actor once all earlier claims on its name have been released.
+//
+// An actor only gets Stopped after all its children have stopped, which may never happen. So the
+// successor revokes the claims that remain some time after their holders have handled Stopping.
 
 // persistentActor is an actor that embeds persistence.Mixin, as the plugin requires.
 type persistentActor interface {
@@ -126,12 +130,52 @@ func (ap *actorProcess) awaitJournals(life context.Context) error {
 	}
 	for _, claim := range claims {
 		select {
+		case <-claim.stopping:
+		case <-claim.released:
+		case <-life.Done():
+			return context.Cause(life)
+		}
+	}
+	if len(claims) > 0 {
+		defer ap.sys.clock.AfterFunc(ap.revocationDelay(), func() { ap.revoke(claims) }).Stop()
+	}
+	for _, claim := range claims {
+		select {
 		case <-claim.released:
 		case <-life.Done():
 			return context.Cause(life)
 		}
 	}
 	return nil
+}
+
+// maxRevocationDelay matches the time that a supervisor gives a worker to stop.
+const maxRevocationDelay = 5 * time.Second
+
+// revocationDelay returns how long the previous actors may wait for their children to stop. It
+// leaves at least half of the init timeout for the rest of the start.
+func (ap *actorProcess) revocationDelay() time.Duration {
+	if ap.initTimeout < 0 {
+		return maxRevocationDelay
+	}
+	return min(maxRevocationDelay, ap.initTimeout/2)
+}
+
+// revoke ends the claims of earlier actors. A holder that is running a callback keeps its claim
+// until that callback returns.
+func (ap *actorProcess) revoke(claims []*journalClaim) {
+	for _, claim := range claims {
+		claim.mu.Lock()
+		isIdle := !claim.ended && !claim.inUse
+		claim.ended = true
+		claim.mu.Unlock()
+		if isIdle {
+			ap.sys.log.Warn("journal_taken_over", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
+				slog.String("key", claim.holder.key),
+				slog.String("advice", "the previous actor won't get Stopped; check whether a child of it hangs, or panics while stopping"))
+			ap.shared.journals.release(claim)
+		}
+	}
 }
 
 // journalClaims records which persistent actors of an ActorSystem can write to their journals.
@@ -142,19 +186,53 @@ type journalClaims struct {
 }
 
 type journalClaim struct {
-	holder   *journalWriter
-	released chan struct{}
+	holder *journalWriter
+	// stopping is closed once the holder has handled Stopping.
+	stopping, released chan struct{}
+
+	mu sync.Mutex
+	// inUse is set while the holder runs a callback. ended means that no further callback may use
+	// the claim. The claim is released as soon as it has ended and is not in use.
+	inUse, ended bool
 }
 
-// take returns a new claim, or nil if the process of w has exited. A successor only starts after
-// that exit, so [journalClaims.claimsOn] shows it every claim that its predecessor will ever have.
+// beginCallback reports whether the holder may still run a callback under this claim.
+func (c *journalClaim) beginCallback() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.inUse = !c.ended
+	return c.inUse
+}
+
+// endCallback reports whether the claim has ended, in which case the holder must release it.
+func (c *journalClaim) endCallback(isLast bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.inUse, c.ended = false, c.ended || isLast
+	return c.ended
+}
+
+// markStopping may be called twice, because Proto.Actor can restart an actor that is stopping. Only
+// the holder calls it.
+func (c *journalClaim) markStopping() {
+	select {
+	case <-c.stopping:
+	default:
+		close(c.stopping)
+	}
+}
+
+// take returns a new claim that is in use, or nil if the process of w has exited. A successor only
+// starts after that exit, so [journalClaims.claimsOn] shows it every claim that its predecessor
+// will ever have.
 func (j *journalClaims) take(w *journalWriter) *journalClaim {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !w.owner.adapter.process.Alive() {
 		return nil
 	}
-	name, claim := w.owner.registeredName(), &journalClaim{holder: w, released: make(chan struct{})}
+	name := w.owner.registeredName()
+	claim := &journalClaim{holder: w, stopping: make(chan struct{}), released: make(chan struct{}), inUse: true}
 	if j.byName[name] == nil {
 		j.byName[name] = map[*journalClaim]bool{}
 	}
@@ -200,7 +278,7 @@ type journalWriter struct {
 
 	// Only the goroutine that runs the actor's mailbox uses the remaining fields.
 
-	// claim is nil unless the actor holds one.
+	// claim is nil unless the actor holds one, or has yet to notice that it was revoked.
 	claim *journalClaim
 	// finished means that the actor has got Stopped, or has crashed in Stopping. Proto.Actor may
 	// never run it again, so it only holds a claim for the duration of each callback.
@@ -226,7 +304,7 @@ func (w *journalWriter) install(chains contextChains) {
 // that case, the message that the callback would have handled becomes a dead letter.
 func (w *journalWriter) whileClaimed(envelope *actor.MessageEnvelope, callback func()) {
 	journals := &w.owner.shared.journals
-	if w.claim == nil {
+	if w.claim == nil || !w.claim.beginCallback() {
 		w.claim = journals.take(w)
 	}
 	if w.claim == nil {
@@ -234,7 +312,7 @@ func (w *journalWriter) whileClaimed(envelope *actor.MessageEnvelope, callback f
 		return
 	}
 	defer func() {
-		if w.finished {
+		if w.claim.endCallback(w.finished) {
 			journals.release(w.claim)
 			w.claim = nil
 		}
@@ -262,6 +340,7 @@ func (w *journalWriter) follow(message any, handle func()) {
 		w.finished = true // and stays so if handle panics
 		handle()
 		w.finished = false
+		w.claim.markStopping()
 	case *actor.Stopped:
 		w.finished = true
 		handle()

@@ -106,7 +106,9 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 	p.parent.Store(parent)
 	p.context.self = p
 	p.queue = s.newQueue(p)
-	p.foreign, _ = impl.(*actorProcess)
+	if p.foreign, _ = impl.(*actorProcess); p.foreign != nil {
+		p.foreign.initTimeout = o.initTimeout
+	}
 	if err := p.tieToStarter(m); err != nil {
 		return nil, err
 	}

@@ -376,6 +376,68 @@ func TestACrashWhileStoppingDoesNotKeepTheJournalInUse(t *testing.T) {
 	}
 }
 
+// Proto.Actor only sends an actor Stopped once all its children have stopped.
+func TestAChildThatNeverStopsDoesNotKeepItsParentsJournalInUse(t *testing.T) {
+	for name, fault := range map[string]func(stuck <-chan struct{}) func(actor.Context){
+		"hangs": func(stuck <-chan struct{}) func(actor.Context) {
+			return on[*actor.Stopping](func(actor.Context) { <-stuck })
+		},
+		"panics in Stopping": func(<-chan struct{}) func(actor.Context) { return on[*actor.Stopping](panics) },
+		"panics in Stopped":  func(<-chan struct{}) func(actor.Context) { return on[*actor.Stopped](panics) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inEachFamily(t, func(t *testing.T, at *actorTree, j *journals, family func(*actor.Props) *actor.Props) {
+				stuck := make(chan struct{})
+				sup := at.supervise("top", family(j.account(on[*actor.Stopped](deposit))), actors.WithInitTimeout(time.Second))
+				var helper *actor.PID
+				var process actor.Process
+				at.tell("top", inAccount(func(c actor.Context) {
+					deposit(c)
+					helper = c.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+						select {
+						case <-stuck:
+						default:
+							fault(stuck)(c)
+						}
+					}))
+					process, _ = at.ProcessRegistry.Get(helper)
+				}))
+				synctest.Wait()
+				require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "top"))
+				_, err := supervisor.RestartChild(t.Context(), sup, "top")
+				assert.NoError(t, err)
+
+				close(stuck)
+				if name == "panics in Stopped" { // the helper has left the registry, so its parent couldn't restart it
+					process.SendSystemMessage(helper, &actor.Restart{})
+				}
+				process.Stop(helper)
+				synctest.Wait()
+				assert.Len(t, j.events[j.keys()[0]], 1, "the predecessor must not write any more")
+				assert.EqualValues(t, 100, at.balance("top"))
+				assert.Zero(t, at.sys.Lingering())
+				require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
+			})
+		})
+	}
+}
+
+func TestAKilledActorWithASlowChildStillGetsStopped(t *testing.T) {
+	inEachFamily(t, func(t *testing.T, at *actorTree, j *journals, family func(*actor.Props) *actor.Props) {
+		slowly := func(c actor.Context) { <-time.After(10 * time.Second); deposit(c) }
+		sup := at.supervise("top", family(j.account(on[*actor.Stopped](slowly))))
+		at.tell("top", inAccount(func(c actor.Context) {
+			c.Spawn(actor.PropsFromFunc(on[*actor.Stopping](func(actor.Context) { <-time.After(time.Second) })))
+			slowly(c)
+		}))
+		synctest.Wait()
+		at.sys.Whereis("top").Kill()
+		assert.EqualValues(t, 200, at.balance("top"))
+		require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
+		actortest.Elapse(time.Minute)
+	})
+}
+
 func TestAFailedStartDoesNotKeepTheJournalInUse(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		j := newJournals(t)
