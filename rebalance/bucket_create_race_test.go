@@ -2,7 +2,10 @@ package rebalance
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -10,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
@@ -60,6 +64,93 @@ func TestANodeThatIsRemovedAtAnyPointGetsNoNewBucket(t *testing.T) {
 			}
 		})
 	}
+}
+
+// duringCreation creates a bucket, and calls other while the store is writing that bucket.
+func duringCreation(
+	t *testing.T, other func(context.Context, *Cluster) error, check func(t *testing.T, fc *fakeCluster, created, err error),
+) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := &slowBucketStore{Store: store.NewMemory()}
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: slow}
+		fc.open(4)
+		defer fc.close()
+		synctest.Wait()
+		fc.cluster.owner = &owner{isProved: true} // as Open would set it, for Reconcile
+		result := make(chan error, 1)
+		slow.writing = sync.OnceFunc(func() { go func() { result <- other(t.Context(), fc.cluster) }() })
+		created := fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1})
+		check(t, fc, created, <-result)
+	})
+}
+
+// slowBucketStore takes a second for each write of the bucket "orders", and calls writing first.
+type slowBucketStore struct {
+	store.Store
+	writing func()
+}
+
+func (s *slowBucketStore) CompareAndSet(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
+	if strings.HasSuffix(key, "/orders") {
+		s.writing()
+		if err := after(ctx, time.Second); err != nil {
+			return 0, err
+		}
+	}
+	return s.Store.CompareAndSet(ctx, key, value, revision)
+}
+
+func TestARebalanceWaitsForABucketThatIsBeingStored(t *testing.T) {
+	for name, nodesLeft := range map[string]int{"Rebalance": 3, "GracefulFailover": 4} {
+		t.Run(name, func(t *testing.T) {
+			duringCreation(t, removals[name], func(t *testing.T, fc *fakeCluster, created, err error) {
+				require.NoError(t, created)
+				require.NoError(t, err)
+				require.Len(t, fc.cluster.members.All(), nodesLeft)
+				require.NotContains(t, settings.NamesOf(fc.cluster.members.Active()), "n3")
+			})
+		})
+	}
+}
+
+func TestAFailoverSaysThatABucketIsBeingCreated(t *testing.T) {
+	duringCreation(t, removals["Failover"], func(t *testing.T, fc *fakeCluster, created, err error) {
+		require.ErrorContains(t, err, "a bucket is being created")
+		if created != nil {
+			require.ErrorContains(t, created, `bucket "orders" has been created`)
+		}
+		synctest.Wait()
+		require.NoError(t, fc.janitor().Problem())
+		require.NoError(t, removals["Failover"](t.Context(), fc.cluster))
+	})
+}
+
+// memberKeepingStore refuses to store a cluster document that lacks the node n3.
+type memberKeepingStore struct{ store.Store }
+
+var errMemberKept = errors.New("the store has failed")
+
+func (s memberKeepingStore) CompareAndSet(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
+	var doc catalog.ClusterDocument
+	if json.Unmarshal(value, &doc) == nil && len(doc.Members) == 3 {
+		return 0, errMemberKept
+	}
+	return s.Store.CompareAndSet(ctx, key, value, revision)
+}
+
+func TestARebalanceFailsIfItCannotRemoveItsNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: memberKeepingStore{store.NewMemory()}}
+		fc.open(4)
+		defer fc.close()
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Remove: []string{"n3"}})
+		require.NoError(t, err)
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.Len(t, fc.cluster.members.All(), 4)
+		require.Equal(t, Failed, report.Outcome)
+		require.ErrorIs(t, report.Err, errMemberKept)
+	})
 }
 
 // createBucketBeside calls remove at one request of the creation. It returns false if the bucket

@@ -9,6 +9,7 @@ import (
 	"math/bits"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -25,6 +26,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
+// errBucketBeingCreated makes a request start over: see [RetryWhileMembersChange].
+var errBucketBeingCreated = fmt.Errorf("%w: a bucket is being created", cluster.ErrMembersChanging)
+
 // createBucket creates a bucket. The bucket exists once its document is stored: from then on the
 // janitor completes what is missing. If the call fails before that, a second call repeats the
 // steps.
@@ -32,9 +36,13 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err := c.checkIdle(ctx); err != nil {
 		return cmp.Or(c.Janitor.Standalone.CheckName(ctx, config.Name), err)
 	}
+	var counted int32
+	markUnready := func() { counted = 1; c.unreadyBuckets.Add(1) }
+	markReady := sync.OnceFunc(func() { c.unreadyBuckets.Add(-counted) })
+	defer markReady()
 	taken, err := c.Janitor.Standalone.TakeOrConfigure(ctx, config)
 	if err == nil && !taken {
-		err = c.createEverywhere(ctx, config)
+		err = c.createEverywhere(ctx, config, markUnready)
 	}
 	if err != nil {
 		return err
@@ -49,6 +57,10 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 		c.sendEdit(ctx, doc, cluster.BucketEdit{BucketSettings: config.BucketSettings})
 	}
 	problem, err := c.repairChanged(ctx, reasonCreated, config.Name)
+	markReady()
+	if errors.Is(err, cluster.ErrRebalanceRunning) || errors.Is(err, cluster.ErrFailoverRunning) {
+		return fmt.Errorf("bucket %q has been created, but is not ready yet, because %w", config.Name, err)
+	}
 	if errors.Is(err, cluster.ErrMembersChanging) { // don't wrap it, or the caller would create the bucket again
 		return fmt.Errorf("bucket %q has been created, but is not ready yet, because %s", config.Name, err.Error())
 	}
@@ -59,8 +71,8 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 }
 
 // createEverywhere creates a bucket on all active members. If that fails, it is deleted
-// from them again.
-func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig) (err error) {
+// from them again. It calls beforeStoring before it last checks that the cluster is idle.
+func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig, beforeStoring func()) (err error) {
 	if config.VBuckets > settings.MaxVBuckets {
 		return settings.WrongBucketSize(config)
 	}
@@ -124,6 +136,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
+	beforeStoring()
 	doc, err := c.storeNewBucket(ctx, config, store.BucketDoc{
 		Collections: collections, Name: config.Name, UUID: nodes.NewUUID(),
 		VBuckets: config.VBuckets, Replicas: config.Replicas, Servers: names, Map: first,

@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -37,7 +38,10 @@ func (o *orchestrator) handleRebalanceEnd(c *actors.Context, report cluster.Repo
 	case len(request.Remove) > 0:
 		o.run.over = true
 		c.Go(func(ctx context.Context) any {
-			o.removeNodes(ctx, request.Remove)
+			if err := o.removeNodes(ctx, request); err != nil {
+				report.Outcome, report.Err = cluster.Failed, err
+				progress.FinishReport(&report)
+			}
 			return endStep{o.finish, report}
 		})
 	default:
@@ -67,19 +71,28 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 // from its engine.
 const removeTimeout = 20 * time.Second
 
-// removeNodes removes as many of the nodes as it can.
-func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
-	for _, name := range nodes {
+// removeNodes removes as many of an order's nodes as it can, and returns an error if the rebalance
+// must fail because a node remains.
+func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) (failure error) {
+	for _, name := range order.Remove {
 		_, err := workercmd.WithTimeout(ctx, removeTimeout, func(ctx context.Context) (struct{}, error) {
 			if err := o.awaitNewBuckets(ctx); err != nil {
 				return struct{}{}, err
 			}
 			return struct{}{}, o.removeNode(ctx, name)
 		})
-		if err != nil && !errors.Is(err, cluster.ErrUnknownNode) {
-			o.log.Warn("node_not_removed", "node", name, "err", err)
+		if err == nil || errors.Is(err, cluster.ErrUnknownNode) {
+			continue
+		}
+		o.log.Warn("node_not_removed", "node", name, "err", err)
+		// A rebalance of some buckets may leave the node in the others. A reconciliation tries the
+		// removal again in its next step, and reports the result itself.
+		isExpected := len(order.Buckets) > 0 && errors.As(err, new(*cluster.NodeInUseError))
+		if failure == nil && !isExpected && order.Kind != rebalancer.Reconciliation {
+			failure = fmt.Errorf("node %s was not removed: %w", name, err)
 		}
 	}
+	return failure
 }
 
 // finish saves the report. Success is announced only after the save: otherwise, if the manager

@@ -169,7 +169,13 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 }
 
 // Failover implements Cluster.Failover.
-func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest) (_ *cluster.FailoverReport, err error) {
+	wasCreating := c.unreadyBuckets.Load() > 0
+	defer func() {
+		if errors.Is(err, nodes.ErrNotCompared) && (wasCreating || c.unreadyBuckets.Load() > 0) {
+			err = fmt.Errorf("a bucket is being created, so try again when it is ready: %w", err)
+		}
+	}()
 	request.Nodes = lists.Union(request.Nodes)
 	origin := cluster.OriginOf(ctx, request.Who, request.Reason)
 	request.Who, request.Reason = origin.Who, origin.Reason
@@ -279,6 +285,9 @@ func (c *Control) checkFindings(ctx context.Context, leaving []string) error {
 
 // GracefulFailover implements Cluster.GracefulFailover.
 func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
+	if c.unreadyBuckets.Load() > 0 { // the check would refuse to fail that bucket over
+		return nil, errBucketBeingCreated
+	}
 	nodes = lists.Union(nodes)
 	// Force skips the check for full nodes, which is left to the rebalance.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {

@@ -150,6 +150,10 @@ func (o *orchestrator) Init(c *actors.Context) error {
 func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
 	case startCall:
+		if o.machine.state == cluster.Idle && o.unreadyBuckets.Load() > 0 {
+			from.Fail(errBucketBeingCreated)
+			break
+		}
 		o.start(c, o.callers.add(from), &runningRebalance{Run: m.run, order: m.order})
 	case controlCall:
 		o.recordControl(c, from, m)

@@ -91,6 +91,10 @@ type Control struct {
 	bucketEdits enginecmd.KeyedLock
 	// storingBucket is held from the last check of a new bucket's servers until it is stored.
 	storingBucket enginecmd.KeyedLock
+	// unreadyBuckets counts the new buckets from the last check of their servers until the janitor
+	// has set them up. A call that starts a rebalance has to wait meanwhile, because the rebalance
+	// could miss such a bucket, and would keep the janitor from running.
+	unreadyBuckets atomic.Int32
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock
 }
