@@ -18,17 +18,26 @@ const (
 	reservedForThreads       = 3 * (64 + 2)
 )
 
-// minSystemConnections is the lowest limit that [shareConnections] chooses for the system ports.
-// The agent, the manager and the replications of a small cluster need that many.
-const minSystemConnections = 100
+// roomForConnections returns how many of a daemon's open files are left for connections. The
+// argument is 0 if the limit is unknown.
+func roomForConnections(openFiles uint64) uint64 {
+	if openFiles == 0 {
+		return math.MaxUint64
+	}
+	return openFiles - min(openFiles, reservedForFiles+reservedForThreads)
+}
 
 // shareConnections sets system_connections if settings only has max_connections.
 //
 // The daemon gives clients the difference between the two settings, as an unsigned number. With the
 // default for system_connections, a max_connections of 5,000 would leave clients no connection, and
 // a lower one would wrap around to no limit at all. So clients get at least half of
-// max_connections. If the other half is too little for the system ports, the total is raised.
-func shareConnections(settings object) {
+// max_connections.
+//
+// The other half may be too little for replication, which needs about three connections for each
+// bucket and other node. So the total is raised until the system ports have their default limit, as
+// far as openFiles allows.
+func shareConnections(settings object, openFiles uint64) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return
 	}
@@ -37,7 +46,9 @@ func shareConnections(settings object) {
 	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections)
 	system := min(wanted/2, defaultSystemConnections)
 	clients := wanted - system
-	system = max(system, minSystemConnections)
+	if room := roomForConnections(openFiles); room > wanted {
+		system = min(room-clients, defaultSystemConnections)
+	}
 	settings["max_connections"], settings["system_connections"] = clients+system, system
 }
 
@@ -65,7 +76,7 @@ func (c *Config) ownSettings() object {
 		return nil
 	}
 	settings := merge(object{}, given)
-	shareConnections(settings)
+	shareConnections(settings, c.readLaunch().OpenFiles)
 	return settings
 }
 
@@ -78,7 +89,7 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	if openFiles == 0 || openFiles >= openfiles.Enough {
 		return ""
 	}
-	room := openFiles - min(openFiles, reservedForFiles+reservedForThreads)
+	room := roomForConnections(openFiles)
 	wanted := countOr(settings["max_connections"], defaultConnections)
 	if wanted <= room {
 		return ""

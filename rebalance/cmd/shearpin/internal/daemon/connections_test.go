@@ -70,11 +70,21 @@ func written(t *testing.T, given string) (clients, system uint64) {
 }
 
 func TestClientsGetAShareOfMaxConnections(t *testing.T) {
-	for wanted, want := range map[int][2]uint64{
-		0: {55000, 5000}, 1: {1, 100}, 50: {25, 100}, 352: {176, 176}, 5000: {2500, 2500}, 5001: {2501, 2500}, 30000: {25000, 5000},
+	for wanted, want := range map[int]uint64{
+		0: 55000, 1: 1, 50: 25, 352: 176, 5000: 2500, 5001: 2501, 30000: 25000,
 	} {
 		clients, system := written(t, fmt.Sprintf(`{"max_connections": %d}`, wanted))
-		assert.Equal(t, want, [2]uint64{clients, system}, wanted)
+		assert.Equal(t, want, clients, wanted)
+		assert.EqualValues(t, 5000, system, "replication needs as many connections as before")
+	}
+}
+
+func TestTheSystemConnectionsOnlyTakeOpenFilesThatAreLeft(t *testing.T) {
+	for openFiles, want := range map[uint64]uint64{2600: 176, 4000: 1576, 16384: 5000} {
+		settings := object{"max_connections": 352}
+		shareConnections(settings, openFiles)
+		assert.Empty(t, fitConnections(settings, openFiles))
+		assert.Equal(t, object{"max_connections": 176 + want, "system_connections": want}, settings)
 	}
 }
 

@@ -141,7 +141,7 @@ func (c *Config) settings(ctx context.Context, keeperPassword string) (object, e
 		"sasl_mechanisms": scram, "ssl_sasl_mechanisms": scram + " PLAIN", "tcp_user_timeout": 30,
 		"scramsha_fallback_salt": c.fallbackSalt(keeperPassword),
 	}, given)
-	shareConnections(settings)
+	shareConnections(settings, started.OpenFiles)
 	fitConnections(settings, started.OpenFiles)
 	return settings, nil
 }
