@@ -132,7 +132,8 @@ func TestCertificatesAreJudgedAsByAClient(t *testing.T) {
 		"the configured name":      {func(s *setup) { s.host, s.own.ServerName = "kv", "kv" }, "", "kv", ""},
 		"an incomplete chain":      {func(s *setup) { s.omitsIssuer = true }, refused, "n0", "unknown authority"},
 		"no CA of its own":         {func(s *setup) { s.own.RootCAs = nil }, inconclusive, "n0", `the CA "issuer"`},
-		"no CA, but expired":       {func(s *setup) { s.own.RootCAs, s.issuer = nil, -day }, refused, "issuer", "expired"},
+		"no CA, but expired":       {func(s *setup) { s.own.RootCAs, s.leaf = nil, -day }, refused, "n0", "expired"},
+		"no CA, expired issuer":    {func(s *setup) { s.own.RootCAs, s.issuer = nil, -day }, inconclusive, "issuer", "verify"},
 		"no client certificate":    {func(s *setup) { s.server.ClientAuth = tls.RequireAnyClientCert }, inconclusive, "n0", "manager's"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -26,13 +26,14 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 		options.Intermediates.AddCert(issuer)
 	}
 	chains, unverified := leaf.Verify(options)
+	isTrusted := true
 	if unverified != nil {
 		// Verify again for the time when the newest certificate was issued. If the chain was valid
 		// then, we get the whole chain, and can name the certificate that has expired since.
 		newest := slices.MaxFunc(presented, func(a, b *x509.Certificate) int { return a.NotBefore.Compare(b.NotBefore) })
 		options.CurrentTime = newest.NotBefore
 		if chains, _ = leaf.Verify(options); len(chains) == 0 {
-			chains = certchain.Build(presented, nil)
+			chains, isTrusted = certchain.Build(presented, nil), false
 		}
 	}
 	first := certchain.FirstToExpire(chains)
@@ -42,14 +43,18 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	// unknown CA therefore proves nothing if the manager has none, or on the management port, whose
 	// certificate may come from another CA.
 	mayLackCA := own.RootCAs == nil || port.IsManagement
+	// Without the right CA, an expired issuer proves nothing either. It may be a cross-certificate,
+	// which clients skip because they trust a newer root.
+	maySkipIssuer := mayLackCA && !isTrusted && !now.After(leaf.NotAfter)
+	hasExpired := now.After(r.first.expires)
 	wrongName := checkName(leaf, port.Addr, own.ServerName)
 	switch {
 	case own.InsecureSkipVerify: // the embedder has chosen not to verify, and so may its clients
-	case now.After(r.first.expires):
+	case hasExpired && !maySkipIssuer:
 		r.failure, r.reason = cluster.ProblemCertificate, r.first.describe(now)
 	case wrongName != nil:
 		r.failure, r.reason = cluster.ProblemCertificate, printable.Line(wrongName.Error())
-	case mayLackCA && isUnknownCA(unverified):
+	case mayLackCA && (hasExpired || isUnknownCA(unverified)):
 		r.isInconclusive, r.reason = true, fmt.Sprintf("it can't verify a certificate from the CA %q", name(leaf.Issuer))
 	case unverified != nil:
 		r.failure, r.reason = cluster.ProblemCertificate, printable.Line(unverified.Error())

@@ -40,7 +40,7 @@ type Port struct {
 	Node         string
 	Addr         string
 	IsManagement bool
-	// IsOptional means that clients can work without the port, so its failures only cause a warning.
+	// IsOptional means that clients can work without the port, so a failure is only a warning.
 	IsOptional bool
 }
 
@@ -166,7 +166,7 @@ func (m machine) report(now time.Time) (r Report) {
 		isRepeated := port.IsManagement && onEngines[first.fingerprint] // usually they share their CA
 		if e, usesTLS := r.Expiries[port]; usesTLS && e.IsNear(now) && !isRepeated {
 			w := port.warning(cluster.WarningCertificate,
-				"on %s, %s. No new client can connect after that time", port.describe(), first.describe(now))
+				"on %s, %s. Clients that verify it can't connect after that time", port.describe(), first.describe(now))
 			w.Fingerprint = first.fingerprint
 			r.Warnings = append(r.Warnings, w)
 		}
