@@ -106,6 +106,8 @@ type commandLine struct {
 	// The field typed lists the flags that were given on the command line, and the field empty
 	// lists those among them whose value is empty.
 	typed, empty []string
+	// swallowed is an error if a flag has taken another flag as its value.
+	swallowed error
 }
 
 // command is one of the program's commands.
@@ -259,6 +261,7 @@ func (c *commandLine) choose(parsed *kong.Context) {
 	c.name = strings.TrimPrefix(node.FullPath(), "shearpin ")
 	c.chosen, _ = node.Target.Addr().Interface().(command)
 	c.typed, c.empty = typedFlags(parsed)
+	c.swallowed = checkSwallowedFlags(parsed)
 	if flags, ok := c.chosen.(interface{ setTyped(flags []string) }); ok {
 		flags.setTyped(c.typed)
 	}

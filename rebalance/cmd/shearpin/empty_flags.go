@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/alecthomas/kong"
 )
@@ -24,6 +25,26 @@ func (c *commandLine) checkEmptyFlags() error {
 	for _, flag := range c.empty {
 		if flag != "--reason" && !slices.Contains(mayBeEmpty[c.name], flag) {
 			return badFlag(flag, `""`, "must not be empty: give it a value, or leave the flag out")
+		}
+	}
+	return c.swallowed
+}
+
+// checkSwallowedFlags returns an error if the value of a flag is a word of its own that names
+// another flag of the command. A shell drops an empty variable that has no quotes, so
+// "--reason $EMPTY --check" would otherwise make the change instead of checking it.
+func checkSwallowedFlags(parsed *kong.Context) error {
+	for _, part := range parsed.Path {
+		if part.Flag == nil || part.Resolved {
+			continue
+		}
+		flag, last := "--"+part.Flag.Name, len(parsed.Args)-len(part.Remainder())-1
+		if last < 1 || part.Flag.IsBool() || parsed.Args[last-1] != flag {
+			continue
+		}
+		name, _, _ := strings.Cut(parsed.Args[last], "=")
+		if slices.ContainsFunc(parsed.Flags(), func(other *kong.Flag) bool { return "--"+other.Name == name }) {
+			return badFlag(flag, name, "is another flag: give a value, or leave "+flag+" out")
 		}
 	}
 	return nil

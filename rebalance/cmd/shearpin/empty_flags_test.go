@@ -73,7 +73,8 @@ func TestEmptyValuesThatAreHarmlessKeepWorking(t *testing.T) {
 		{"status", "--config", ""},
 		{"plan", "--remove", ""},
 		{"janitor", "--reason", ""},
-		{"janitor", "--reason", "--config="},
+		{"janitor", "--reason=--config="},
+		{"janitor", "--reason", "--no-such-flag"},
 		{"nodes", "edit", "n0", "--agent", ""},
 		{"set", "orders", "key", "--timeout=1s", ""},
 	} {
@@ -91,4 +92,19 @@ func TestTheReferenceListsTheFlagsThatMayBeEmpty(t *testing.T) {
 		command, flag, _ := strings.Cut(exception, " --")
 		assert.Regexp(t, "(?m)^\\| `"+command+"` \\|.*`--"+flag+"`", string(page))
 	}
+}
+
+// A shell drops an empty variable without quotes, so the flag takes the next word as its value.
+func TestAFlagDoesNotSwallowAnotherFlag(t *testing.T) {
+	production := newDecoy(t, "production", "1")
+	production.enterFolder(t, false)
+	for _, words := range [][]string{
+		{"failover", "n1", "--reason", "--check"},
+		{"janitor", "--reason", "--config=staging"},
+	} {
+		_, stderr, status := enter("", words...)
+		assert.Equal(t, exitUsage, status, "%q", words)
+		assert.Contains(t, stderr, "--reason", "%q", words)
+	}
+	assert.Zero(t, production.touched.Load()+production.asked.Load())
 }
