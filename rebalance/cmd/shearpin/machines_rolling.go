@@ -240,8 +240,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		status = ignoringFullCaches(status)
 	}
 	if len(work.Ailing) > 0 {
-		note("The status shows problems on %s. Such machines come first, and the others wait until those problems have ended.",
-			advice.And(work.Ailing))
+		note("The status shows problems on %s. Such machines come first.", advice.And(work.Ailing))
 	}
 	status.ClientProblems = nil
 	for _, node := range work.Ailing {

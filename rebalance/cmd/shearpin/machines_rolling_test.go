@@ -240,6 +240,20 @@ func TestRollingWorkBeginsWithTheNodesThatLockClientsOut(t *testing.T) {
 	}
 }
 
+// Behind a firewall that refuses the managers, only the leader's own node looks fine.
+func TestAnUpgradeDoesNotWaitForTheClientProblemsThatItFound(t *testing.T) {
+	cluster, status := settledCluster()
+	countIgnoring := func(work deploy.Rolling) int {
+		plan, err := rollingPlan(cluster, "cluster", work, status)
+		require.NoError(t, err)
+		return strings.Count(plan.Script(), "--ignore-clients")
+	}
+	assert.Equal(t, 1, countIgnoring(deploy.Rolling{Package: "old.deb"}), "only the last wait")
+	status.ClientProblems = lockedOut(rebalance.ProblemConnection, "n0", "n2")
+	assert.Equal(t, 4, countIgnoring(deploy.Rolling{Package: "old.deb"}))
+	assert.Equal(t, 1, countIgnoring(deploy.Rolling{}), "a restart takes a working node away")
+}
+
 func TestRollingWorkIsRefusedIfReplicationsCouldNotReconnect(t *testing.T) {
 	cluster, status := settledCluster()
 	refusal := func(work deploy.Rolling, nodes ...string) error {

@@ -241,7 +241,13 @@ func (r *roller) checkOrder(todo, done []layout.Host) {
 func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
-		r.settle("--turn "+h.Name, r.lacks(done))
+		excuse := "--turn " + h.Name
+		// An upgrade restarts no engine, so it takes nothing more from clients that have a problem
+		// already. Without this, such a problem could also prevent a rollback.
+		if len(r.Ailing) > 0 {
+			excuse += " --ignore-clients"
+		}
+		r.settle(excuse, r.lacks(done))
 	}
 	command := "upgrade"
 	if r.Force {
