@@ -242,6 +242,36 @@ func TestANodeThatPersistsNothingIsFailedOverAfterTheDiskPeriod(t *testing.T) {
 	})
 }
 
+// The lost vbuckets are in no chain any more, but n2 still has them, partly only in its memory.
+func TestNoRestartIsAdvisedWhileANodeThatPersistsNothingHasLostVBuckets(t *testing.T) {
+	long.Only(t)
+	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6}))
+		defer c.stopFlusher().Remove()
+		actortest.Elapse(70 * time.Second)
+		_, err := c.manager.Failover(c.Context(), rebalance.FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true})
+		require.NoError(c, err)
+		actortest.Elapse(5 * time.Second)
+		require.Equal(c, rebalance.NodeNotPersisting, c.status().Nodes[2].Problem)
+		assert.Equal(c, "shearpin add-back n2", c.status().Advice[0].Command)
+		assert.Contains(c, c.status().Advice[0].Text, "don't restart its engine yet")
+	})
+}
+
+func TestARefusedFailoverAdvisesNoStartOfAnEngineThatPersistsNothing(t *testing.T) {
+	long.Only(t)
+	inWatchedCluster(t, 60, func(c watchedCluster) {
+		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6}))
+		defer c.stopFlusher().Remove()
+		require.NoError(c, c.Write(c.Context(), "single", 50))
+		actortest.Elapse(3 * time.Minute)
+		incidents := c.status().Incidents
+		refused := slices.IndexFunc(incidents, func(i cluster.Incident) bool { return i.Refused != "" })
+		require.GreaterOrEqual(c, refused, 0, "%+v", incidents)
+		assert.Contains(c, incidents[refused].ToDo, "Don't restart n2 yet")
+	})
+}
+
 // The manager doesn't poll a node that is failed over, so no poll shows that the restart has
 // helped.
 func TestARestartEndsTheProblemOfAStoppedFlusher(t *testing.T) {

@@ -322,7 +322,7 @@ func (fc *fakeCluster) poll() {
 	}
 	if d := fc.machine.decision; d != fc.announced && d != nil && d.Refused != "" {
 		fc.sayf("not %s: %s%s", strings.Join(d.Nodes, " "), d.Refused, fc.waiting(d))
-		recordRefusal(&fc.Healing, d, fc.machine.outageSteps(d.Nodes))
+		recordRefusal(&fc.Healing, d, fc.machine.outageSteps(d.Nodes), f.remedy(d))
 	} else if d != fc.announced && d != nil {
 		fc.sayf("fail over %s%s", strings.Join(d.Nodes, " "), fc.waiting(d))
 	}

@@ -74,8 +74,8 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 // recordRefusal records a refused failover as an incident, unless the last incident already has the
 // same refusal, perhaps from another manager. The argument seen describes how the nodes went down.
 // If it is empty, the refusal concerns an unfinished failover, and isn't recorded, because that
-// failover's incident already gives the reason.
-func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
+// failover's incident already gives the reason. The argument toDo is what the operator should do.
+func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep, toDo string) {
 	if len(seen) == 0 {
 		return
 	}
@@ -85,10 +85,15 @@ func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []c
 	}
 	i := incidentOf(h, d.Nodes, seen)
 	h.AddStep(i, d.At, fmt.Sprintf("the automatic failover of %s was refused (%s): %s", advice.And(d.Nodes), d.Refused, d.Reason))
-	h.Incidents[i].Refused, h.Incidents[i].ToDo = d.Refused, remedy(d)
+	h.Incidents[i].Refused, h.Incidents[i].ToDo = d.Refused, toDo
 }
 
-func remedy(d *cluster.AutoFailoverDecision) string {
+// remedy says what an operator should do about a refused failover.
+func (f *facts) remedy(d *cluster.AutoFailoverDecision) string {
+	isStalled := func(n node) bool { return n.Problem == cluster.NodeNotPersisting }
+	if stalled := lists.Intersect(d.Nodes, f.names(isStalled)); len(stalled) > 0 {
+		return "Don't restart " + advice.And(stalled) + " yet, but first save the changes that are only in memory, as the status advises"
+	}
 	switch d.Refused {
 	case cluster.RefusedMaintenance:
 		return "Start " + advice.And(d.Nodes) + ", or end the maintenance window"
@@ -133,7 +138,7 @@ func (f *facts) refusalOver() string {
 	case len(members) == 0 && slices.ContainsFunc(nodes, f.Expects):
 		return "no bucket waits for " + advice.And(nodes) + " any more"
 	case len(members) == 0:
-		return "an operator has failed over " + advice.And(nodes)
+		return "an operator has failed over or removed " + advice.And(nodes)
 	case len(lists.Exclude(members, back...)) == 0:
 		return advice.And(members) + " came back"
 	}

@@ -332,7 +332,8 @@ func (p *process) announce(c *actors.Context) {
 	p.log.Warn("auto_failover_decided", "nodes", d.Nodes, "refused", string(d.Refused), "reason", d.Reason)
 	p.Events.Publish(*d)
 	if seen := p.machine.outageSteps(d.Nodes); d.Refused != "" && p.machine.last.Settings.Mode == cluster.AutoFailoverOn {
-		p.record(c, func(h *catalog.Healing) { recordRefusal(h, d, seen) })
+		toDo := p.machine.last.remedy(d)
+		p.record(c, func(h *catalog.Healing) { recordRefusal(h, d, seen, toDo) })
 	}
 }
 

@@ -97,6 +97,10 @@ func adviceForClients(problems []cluster.HealthProblem) (cures []cluster.Remedy)
 
 // adviceForStalledDisks says how to save what the nodes that don't write to disk have in memory.
 func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures []cluster.Remedy) {
+	// A vbucket that an unsafe failover has lost is in no chain, but its former node still has it.
+	hasLostVBuckets := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool {
+		return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == "" })
+	})
 	for _, n := range status.Nodes {
 		if n.Problem != cluster.NodeNotPersisting {
 			continue
@@ -105,16 +109,17 @@ func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures
 			return m.Name == n.Node && m.Membership == cluster.FailedOver
 		})
 		returnsByItself := slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return r.Node == n.Node && !r.Manual })
-		if isFailedOver && !returnsByItself && status.State != cluster.FailingOver && len(catalog.InChains(docs, []string{n.Node})) > 0 {
+		isNeeded := hasLostVBuckets || len(catalog.InChains(docs, []string{n.Node})) > 0
+		if isFailedOver && !returnsByItself && status.State != cluster.FailingOver && isNeeded {
 			cures = append(cures, cluster.Remedy(advice.NotPersistingHalfFailedOver(n.Node)))
 		}
 		hasOnlyCopy := func(doc store.BucketDoc) bool {
 			return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return slices.Equal(c.Members(), []string{n.Node}) })
 		}
 		switch {
-		case len(catalog.InChains(docs, []string{n.Node})) == 0:
+		case !isNeeded:
 			cures = append(cures, cluster.Remedy(advice.NotPersistingHandedOver(n.Node)))
-		case slices.ContainsFunc(docs, hasOnlyCopy):
+		case hasLostVBuckets, slices.ContainsFunc(docs, hasOnlyCopy):
 			cures = append(cures, cluster.Remedy(advice.NotPersistingOnlyCopies(n.Node)))
 		default:
 			cures = append(cures, cluster.Remedy(advice.NotPersisting(n.Node)))
