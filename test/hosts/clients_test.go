@@ -81,7 +81,8 @@ func TestMachinesTakeTheirTurnsWhileNoEngineHasConnectionsForClients(t *testing.
 
 	// Here the restart is the cure, so the problem ends on one node after the other.
 	c.awaitLockOut()
-	c.run(`shearpin machines restart --yes --run 'echo {} > /etc/shearpin/settings.json'; shearpin wait --settled`)
+	const cure = "echo {} > /etc/shearpin/settings.json; systemctl reload shearpin-agent"
+	c.run("shearpin machines restart --yes --run '" + cure + "'; shearpin wait --settled")
 	c.requireNoLoss()
 	c.write(c.connect())
 }
