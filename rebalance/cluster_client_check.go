@@ -24,7 +24,10 @@ func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true, IsOptional: isDefault}
 	managementHost, _, _ := net.SplitHostPort(management.Addr)
 	for _, node := range c.members.Active() {
-		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = c.health.Node(node.Name).State == NodeUp
+		// If the agent doesn't answer, the manager may be cut off from the machine while clients
+		// are not.
+		n := c.health.Node(node.Name)
+		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = n.State == NodeUp && n.Problem != NodeNoAgent
 		if host, _, _ := net.SplitHostPort(node.Addr); host == managementHost && management.Node == "" {
 			management.Node = node.Name
 		}

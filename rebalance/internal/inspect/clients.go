@@ -41,7 +41,10 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 			continue
 		}
 		for _, node := range doc.Servers {
-			if in.Health.Node(node).RefusesTraffic(doc.Name) && summarise(doc).Nodes[node].Active > 0 {
+			// If the node has a problem of its own, such as a full disk, the manager itself may be
+			// keeping clients out. That problem is then the cause, and has its own cure.
+			n := in.Health.Node(node)
+			if n.Problem == "" && n.RefusesTraffic(doc.Name) && summarise(doc).Nodes[node].Active > 0 {
 				text := fmt.Sprintf("%s: its engine refuses all writes to bucket %q, because traffic is disabled there", node, doc.Name)
 				problems = append(problems, cluster.HealthProblem{Kind: cluster.ProblemTraffic, Nodes: []string{node}, Text: text})
 			}
