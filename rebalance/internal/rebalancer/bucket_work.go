@@ -158,7 +158,7 @@ func (w *bucketWork) recheck(plan move.Plan) error {
 	return cmp.Or(w.recheckFindings(plan), w.recheckCollections(plan))
 }
 
-// join makes the kept nodes servers of the bucket, if the bucket may be changed.
+// join makes the nodes from [bucketWork.joining] servers of the bucket, if it may be changed.
 func (w *bucketWork) join(ctx context.Context) error {
 	err := w.Guard.Pass(ctx, nodes.Change, w.name, "")
 	if errors.Is(err, nodes.ErrNotCompared) || errors.Is(err, nodes.ErrNobodyAnswered) {
@@ -172,7 +172,25 @@ func (w *bucketWork) join(ctx context.Context) error {
 	if err := w.checkPlan(ctx); err != nil {
 		return err
 	}
-	return w.Janitor.Join(ctx, w.name, settings.NamesOf(w.kept), w.order.readmits())
+	joining, err := w.joining(ctx)
+	if err != nil {
+		return err
+	}
+	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
+}
+
+// joining returns the nodes that must be servers of the bucket during the repair. Usually these are
+// the kept nodes. But an operator's rebalance recreates the lost vbuckets that the repair doesn't
+// find, and a node that was added back may have them even if it isn't kept. So if vbuckets are
+// lost, all active members join. Those that aren't kept leave again after the moves.
+func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
+	names := settings.NamesOf(w.kept)
+	doc, err := w.Buckets.Get(ctx, w.name)
+	isLost := func(chain vbmap.Chain) bool { return chain.Active() == vbmap.Undefined }
+	if w.order.Kind == Rebalance && slices.ContainsFunc(doc.Map, isLost) {
+		names = lists.Union(names, lists.Exclude(settings.NamesOf(w.Members.Active()), doc.Servers...))
+	}
+	return names, err
 }
 
 // narrowReservation chooses the target map early if nodes have joined, so that the repair deletes
