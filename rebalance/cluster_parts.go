@@ -210,6 +210,7 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 		Losing: func(ctx context.Context, doc store.BucketDoc, loss PossibleLoss) error {
 			return c.janitor.Repairer.Lose(ctx, doc, loss)
 		},
+		Changed: func(bucket string) { c.buckets.Changed(bucket) },
 	}, c.commands.Send)
 }
 

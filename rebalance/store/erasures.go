@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 	"time"
@@ -10,15 +11,20 @@ import (
 // A bucket that is flushed or deleted may have copies on nodes that are down. The pending deletions
 // are recorded first, so that the documents don't come back if the manager dies or a node returns.
 
-const erasuresKey = "erasures"
+const (
+	erasuresKey = "erasures"
+	// droppedErasuresKey has the erasures that [Restore] has dropped, until a manager has reported
+	// them. They are never carried out. Releases before 1.3 ignore the key.
+	droppedErasuresKey = "dropped-erasures"
+)
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
 // An erasure from an older copy of the store is dangerous: the nodes may have carried it out long
-// ago, and have new documents by now. So [Restore] drops all erasures. The manager also drops a
-// bucket's erasures when it adopts the bucket, or if the bucket is listed in [Buckets.Copied] when
-// the manager starts. The price is that a node which has really missed the erasure keeps its
-// documents.
+// ago, and have new documents by now. So [Restore] drops all erasures. If the manager adopts a
+// bucket, or finds it in [Buckets.Copied] at the start, it drops the bucket's erasures unless the
+// nodes' maps show that the store is current. The price is that a node which has really missed the
+// erasure keeps its documents, so the manager logs every erasure that is dropped.
 //
 // If the older store is a plain copy rather than a restored one, the manager notices that the nodes
 // have a newer map, and doesn't carry out the erasure. But engines lose their map when they
@@ -82,4 +88,32 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 			return doc.Erasures, err
 		}
 	}
+}
+
+// ReportDroppedErasures calls report for each erasure that [Restore] has dropped, and then removes
+// the record of those erasures.
+func (b *Buckets) ReportDroppedErasures(ctx context.Context, report func(Erasure)) error {
+	var dropped []Erasure
+	revision, err := readJSON(ctx, b.store, droppedErasuresKey, &dropped)
+	if err != nil || revision == 0 {
+		return err
+	}
+	for _, erasure := range dropped {
+		report(erasure)
+	}
+	return b.store.Delete(ctx, droppedErasuresKey, revision)
+}
+
+// droppedErasures returns the value of droppedErasuresKey for a store that is restored from backup,
+// or nil if there is nothing to report.
+func droppedErasures(ctx context.Context, backup Store) ([]byte, error) {
+	var unreported []Erasure
+	if _, err := readJSON(ctx, backup, droppedErasuresKey, &unreported); err != nil {
+		return nil, err
+	}
+	var pending erasuresDocument
+	if _, err := readJSON(ctx, backup, erasuresKey, &pending); err != nil || len(unreported)+len(pending.Erasures) == 0 {
+		return nil, err
+	}
+	return json.Marshal(append(unreported, pending.Erasures...))
 }

@@ -4,6 +4,7 @@ package erase
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -33,7 +34,9 @@ type Options struct {
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	// Losing is called before an erasure causes a possible loss, and must store that loss.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
-	Log    *slog.Logger
+	// Changed makes the publisher send a bucket's map to the nodes.
+	Changed func(bucket string)
+	Log     *slog.Logger
 }
 
 // Eraser executes the erasures in [store.Buckets.Erasures]. Until a node has erased its copies,
@@ -50,11 +53,15 @@ type Eraser struct {
 // New returns an eraser without erasures. Call [Eraser.Load] first.
 func New(o Options) *Eraser { return &Eraser{Options: o} }
 
-// Load reads the erasures that an earlier manager has not completed.
-func (e *Eraser) Load(ctx context.Context) (err error) {
+// Load reads the erasures that an earlier manager has not completed, and logs those that a restore
+// of the store has dropped.
+func (e *Eraser) Load(ctx context.Context) error {
 	left, err := e.Buckets.Erasures(ctx)
+	if err != nil {
+		return err
+	}
 	e.cache(left)
-	return err
+	return e.Buckets.ReportDroppedErasures(ctx, e.logDropped)
 }
 
 func (e *Eraser) cache(left []store.Erasure) {
@@ -104,8 +111,18 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	if err != nil || !slices.ContainsFunc(stored, isOfBucket) {
 		return err
 	}
-	e.Log.With("part", "eraser", "bucket", bucket).Warn("erasure_not_resumed")
+	for _, erasure := range stored {
+		if isOfBucket(erasure) {
+			e.logDropped(erasure)
+		}
+	}
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return slices.DeleteFunc(left, isOfBucket) })
+}
+
+// logDropped logs an error, because erased documents may come back unless an operator acts, and
+// because a standalone adoption shows nothing but errors.
+func (e *Eraser) logDropped(erasure store.Erasure) {
+	e.Log.With("part", "eraser", "bucket", erasure.Bucket).Error("erasure_not_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
 
 // withErasure adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that
@@ -239,6 +256,9 @@ func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node strin
 	if err := e.Allowed(ctx, erasure.Bucket, node); err != nil {
 		return err
 	}
+	if e.next(erasure.Bucket, node) == nil { // the checks in Allowed have dropped the erasure
+		return nil
+	}
 	erased, err := e.erase(ctx, erasure, node)
 	if err == nil && !erasure.Deleted && !erased.Admitted && erased.Copies > 0 {
 		var doc store.BucketDoc
@@ -261,10 +281,22 @@ func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node strin
 		return err
 	}
 	e.log(erasure.Bucket, node).Info("documents_erased", "copies", erased.Copies, "deleted", erasure.Deleted)
+	e.reviseMap(ctx, erasure.Bucket, node)
 	if erased.Admitted { // admit clients last, so that their new documents aren't erased
 		return enginecmd.Exec(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{Load: erased.Load})
 	}
 	return nil
+}
+
+// reviseMap gives a bucket's map a new revision once a node has completed an erasure. The nodes
+// then have a newer map than any copy of the store in which the erasure is still pending.
+func (e *Eraser) reviseMap(ctx context.Context, bucket, node string) {
+	_, err := e.Buckets.Update(ctx, bucket, func(*store.BucketDoc) error { return nil })
+	if err == nil {
+		e.Changed(bucket)
+	} else if !errors.Is(err, store.ErrNotFound) {
+		e.log(bucket, node).Info("map_not_published", "err", err)
+	}
 }
 
 func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) (result enginecmd.Erased, err error) {

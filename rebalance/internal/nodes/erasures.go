@@ -3,10 +3,14 @@ package nodes
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -85,7 +89,9 @@ func (n *Nodes) ResumeErasures(ctx context.Context) error {
 		return err
 	}
 	for _, left := range n.Eraser.Left() {
-		n.Log.With("part", "orchestrator", "bucket", left.Bucket).Info("erasure_resumed", "deleted", left.Deleted, "nodes", left.Nodes)
+		if _, isDoubted := n.Staleness.doubted.Load(left.Bucket); !isDoubted {
+			logResumed(n.Log, left)
+		}
 		if left.Deleted {
 			if err := n.Creator.DropBucket(ctx, left.Bucket, left.UUID); err != nil {
 				return err
@@ -94,4 +100,102 @@ func (n *Nodes) ResumeErasures(ctx context.Context) error {
 	}
 	n.Creator.Sweep(ctx)
 	return nil
+}
+
+func logResumed(log *slog.Logger, erasure store.Erasure) {
+	log.With("part", "orchestrator", "bucket", erasure.Bucket).Info("erasure_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
+}
+
+// If the store may be an older copy, a pending erasure may have been completed since, and repeating
+// it would delete new documents. But if the store is current, dropping the erasure would bring the
+// old documents back. The witnesses tell these cases apart. They are the bucket's servers that have
+// no pending erasure. Each node that completes an erasure gives the map a new revision, so the
+// erasure is still due if every witness has a map, and none of these maps is newer than the store.
+// In any other case the erasure is dropped, which deletes nothing.
+
+// errErasureInDoubt keeps an erasure pending until [Staleness.CheckErasures] has succeeded.
+var errErasureInDoubt = errors.New("the bucket's other nodes have not yet confirmed that the store is current")
+
+// mayErase returns an error if a node's copies of a bucket must not be erased now.
+func (n *Nodes) mayErase(ctx context.Context, bucket, node string) error {
+	if err := n.Guard.Pass(ctx, Erase, bucket, node); err != nil {
+		return err
+	}
+	if _, isDoubted := n.Staleness.doubted.Load(bucket); isDoubted {
+		return errErasureInDoubt
+	}
+	return nil
+}
+
+// DoubtErasures suspends the erasures of an unconfirmed bucket until all nodes have answered. If
+// there is no witness, it drops the erasures at once. It must be called before
+// [Nodes.ResumeErasures].
+func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
+	pending, witnesses, err := s.pendingErasures(ctx, bucket)
+	if err != nil || len(pending) == 0 {
+		return err
+	}
+	if len(witnesses) == 0 {
+		return s.eraser.Forget(ctx, bucket)
+	}
+	s.doubted.Store(bucket, true)
+	return nil
+}
+
+// CheckErasures drops a bucket's erasures unless the witnesses show that they are still due. The
+// nodes in without are not asked. If another witness doesn't answer, it fails and drops nothing.
+func (s *Staleness) CheckErasures(ctx context.Context, bucket string, without []string) error {
+	pending, witnesses, err := s.pendingErasures(ctx, bucket)
+	if err != nil {
+		return err
+	}
+	if len(pending) == 0 {
+		s.doubted.Delete(bucket)
+		return nil
+	}
+	areDue, err := s.confirmedBy(ctx, bucket, lists.Exclude(witnesses, without...))
+	if err == nil && !areDue {
+		err = s.eraser.Forget(ctx, bucket)
+	}
+	if err != nil {
+		return err
+	}
+	if _, wasDoubted := s.doubted.LoadAndDelete(bucket); wasDoubted && areDue {
+		for _, erasure := range pending {
+			logResumed(s.log, erasure)
+		}
+	}
+	return nil
+}
+
+// pendingErasures returns a bucket's erasures and their witnesses. A bucket that isn't in the store
+// has no witnesses.
+func (s *Staleness) pendingErasures(ctx context.Context, bucket string) (pending []store.Erasure, witnesses []string, err error) {
+	all, err := s.buckets.Erasures(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	doc, err := s.buckets.Get(ctx, bucket)
+	witnesses = doc.Servers
+	for _, erasure := range all {
+		if erasure.Bucket == bucket {
+			pending, witnesses = append(pending, erasure), lists.Exclude(witnesses, erasure.Nodes...)
+		}
+	}
+	return pending, witnesses, catalog.IgnoreNotFound(err)
+}
+
+// confirmedBy reports whether there are witnesses, and each of them has a map from this store.
+func (s *Staleness) confirmedBy(ctx context.Context, bucket string, witnesses []string) (bool, error) {
+	if len(witnesses) == 0 {
+		return false, nil
+	}
+	answers, err := engineconn.OnNodes(witnesses, "asking for the map", func(node string) (publish.Published, error) {
+		return s.PublishedOn(ctx, node, bucket)
+	})
+	if err != nil {
+		return false, err
+	}
+	stored, err := s.readStored(ctx, bucket) // after the answers, so that a map published meanwhile does not look newer
+	return !slices.ContainsFunc(witnesses, func(node string) bool { return !stored.covers(answers[node]) }), err
 }

@@ -58,9 +58,10 @@ type Options struct {
 	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the
 	// query began.
 	Refused func(bucket, node string, asked time.Time)
-	// Emptied and Losing are as in [erase.Options].
+	// Emptied, Losing and Changed are as in [erase.Options].
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	Losing  func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
+	Changed func(bucket string)
 	// NodeList returns the current list of nodes for clients.
 	NodeList func(context.Context) ([]byte, error)
 	// ListLocks has the locks for changing an engine's list of nodes.
@@ -119,8 +120,8 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 	}
 	n.Eraser = erase.New(erase.Options{
 		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote,
-		Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
-		Allowed: func(ctx context.Context, bucket, node string) error { return n.Guard.Pass(ctx, Erase, bucket, node) },
+		Emptied: o.Emptied, Losing: o.Losing, Changed: o.Changed, Log: o.Log,
+		Allowed: n.mayErase,
 	})
 	n.Staleness = &Staleness{
 		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator,

@@ -55,6 +55,8 @@ type Staleness struct {
 	// opened has a bucketOn for each bucket that was created only to inspect its copies, if that
 	// inspection was interrupted.
 	opened sync.Map
+	// doubted has the names of the buckets whose erasures wait for [Staleness.CheckErasures].
+	doubted sync.Map
 }
 
 // bucketStaleness summarises the nodes' answers about one bucket.
@@ -138,6 +140,11 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 		}
 	}
 	staleness.judge(stored, ask, answers, before)
+	if _, isDoubted := s.doubted.Load(bucket); isDoubted && staleness.hold == nil {
+		if err := s.CheckErasures(ctx, bucket, nil); err != nil {
+			return err
+		}
+	}
 	if staleness.hold == nil && stored.restored && staleness.compared {
 		if err := s.Confirm(ctx, bucket); err != nil {
 			return err
@@ -193,7 +200,7 @@ func (s *Staleness) readStored(ctx context.Context, bucket string) (stored store
 		return stored, err
 	}
 	copied, err := s.buckets.Copied(ctx)
-	stored = storedMap{bucket: bucket, uuid: doc.UUID, generation: s.Generation.Load()}
+	stored = storedMap{bucket: bucket, uuid: doc.UUID, revision: doc.Revision, generation: s.Generation.Load()}
 	if stored.version, stored.restored = copied[bucket]; !stored.restored {
 		stored.version = store.Version{Generation: stored.generation, Revision: doc.Revision}
 	}
@@ -385,6 +392,7 @@ func (s *Staleness) forget(bucket string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.known, bucket)
+	s.doubted.Delete(bucket)
 	for _, set := range []*sync.Map{&s.ours, &s.opened} {
 		for at := range set.Range {
 			if at.(bucketOn).bucket == bucket {

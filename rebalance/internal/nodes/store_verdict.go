@@ -24,6 +24,17 @@ type storedMap struct {
 	restored bool
 	// generation is the store's generation, which no other manager shares.
 	generation uint64
+	// revision is the current revision of the bucket's document.
+	revision uint64
+}
+
+// covers reports whether a node's map is one that this store has published.
+func (m storedMap) covers(published publish.Published) bool {
+	latest := m.version
+	if published.Epoch == m.generation {
+		latest = store.Version{Generation: m.generation, Revision: m.revision}
+	}
+	return published.UUID == m.uuid && !published.Version().Newer(latest)
 }
 
 // judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node

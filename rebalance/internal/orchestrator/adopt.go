@@ -100,6 +100,9 @@ func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error 
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
 	}
+	if err := a.Staleness.CheckErasures(ctx, a.bucket, a.without); err != nil {
+		return err
+	}
 	if err := a.doubtRecordsOf(ctx, doc); err != nil {
 		return err
 	}

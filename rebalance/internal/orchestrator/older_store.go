@@ -37,6 +37,9 @@ func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	for _, bucket := range slices.Sorted(maps.Keys(restored)) {
 		doc, err := c.Buckets.Get(ctx, bucket)
 		if err == nil {
+			err = c.Staleness.DoubtErasures(ctx, bucket)
+		}
+		if err == nil {
 			err = c.doubtRecordsOf(ctx, doc)
 		}
 		if catalog.IgnoreNotFound(err) != nil {
@@ -46,11 +49,8 @@ func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	return c.discardPendingWork(ctx)
 }
 
-// doubtRecordsOf corrects the records of one bucket.
+// doubtRecordsOf corrects the records of one bucket, except for its erasures.
 func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
-	if err := c.Eraser.Forget(ctx, doc.Name); err != nil {
-		return err
-	}
 	if err := c.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err
 	}
