@@ -49,13 +49,15 @@ type Record struct {
 	// reached its end.
 	direct uidRange
 
-	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While it is
-	// set, the manifest isn't sent to any node, and drops are the only changes that are accepted.
+	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
+	// Conflict is set, the manifest isn't sent to any node, and the only change that is accepted is
+	// to drop a scope or a collection.
 	Conflict *Conflict
-	// unshared lists the entries that a conflict keeps out of the manifest, or off some servers,
-	// each with the servers that have it. The list ensures that an entry isn't forgotten if its
-	// only servers fall silent. It also has dropped entries that are still part of a conflict:
-	// dropped scopes, and the entries that [facts.predecessors] returns.
+	// unshared lists the entries (scopes and collections) that a conflict prevents from being added
+	// to the manifest, or from being sent to some servers. For each entry, it records which servers
+	// have that entry. The entry therefore isn't forgotten if all of those servers stop answering.
+	// The list also has entries that have been dropped, but are still part of a conflict: dropped
+	// scopes, and the entries that [facts.predecessors] returns.
 	//
 	// Invariant: unshared is empty unless Conflict is set.
 	unshared []Version

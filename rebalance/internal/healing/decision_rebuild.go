@@ -47,10 +47,11 @@ func (f *facts) refusesRebuild() string {
 }
 
 // wantsRebuild reports whether missing replicas should be built now on the buckets' remaining
-// nodes. After an automatic failover, a rebuild is pending, and the settings say when it is due. If
-// there is a goal, replicas are rebuilt after any other failover too. But the goal's rebuild waits
-// while the status is still calculating its moves, because a rebalance may turn out to restore the
-// replicas anyway.
+// nodes. There are two cases. An automatic failover leaves a rebuild pending, and the settings say
+// when that rebuild is due. In addition, a call of [Service.Reconcile] rebuilds replicas after any
+// other failover too. That second kind of rebuild waits while the cluster's status is still
+// calculating how many vbuckets a rebalance would move, because such a rebalance may turn out to
+// restore the replicas anyway.
 func (d *decision) wantsRebuild() bool {
 	switch at := d.rebuildAt(); {
 	case d.Run == rebalancer.Rebuild, d.refusesRebuild() != "":

@@ -42,7 +42,8 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 	facts.choose(plans)
 }
 
-// othersWithFiles returns the other buckets that may have downloads.
+// othersWithFiles returns the buckets, other than the given one, whose vbuckets may be copied as
+// files. Nodes may be downloading files for those buckets.
 func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string, error) {
 	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {
@@ -79,7 +80,7 @@ func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others [
 // fileFacts are the inputs for deciding which new copies of a bucket are built from files. The maps
 // are keyed by node.
 type fileFacts struct {
-	// unread is why the buckets or their settings could not be read.
+	// The field unread has the error if the buckets or their settings could not be read.
 	unread   error
 	eviction cluster.Eviction
 	has      map[string]capacity.Node
@@ -109,8 +110,9 @@ func (f fileFacts) choose(plans []move.Plan) {
 	}
 }
 
-// obstacle returns why a new copy must use DCP, or "". incoming is the size of all files that its
-// node could get.
+// obstacle returns why a new copy on the given node must be built over DCP rather than from files,
+// or "" if files can be used. The argument incoming is the total size of all files that the node
+// could receive.
 func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string {
 	active, sized := f.has[plan.From].Copies[plan.VB]
 	target, answered := f.has[node]

@@ -93,8 +93,9 @@ func PlannedTarget(plan *cluster.Plan, doc store.BucketDoc) (vbmap.Map, error) {
 	return p.Target, checkSameMap(p, doc, NodeNames(plan))
 }
 
-// checkSameMap returns an error unless the bucket is unchanged since the plan was made, and the
-// plan leads from its map to a map on these nodes.
+// checkSameMap checks two things, and returns an error if either fails. The bucket must be
+// unchanged since the plan was made. And applying the plan to the bucket's map must give a map that
+// only uses the given nodes.
 func checkSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) error {
 	changed := func(format string, args ...any) error {
 		return &cluster.PlanChangedError{Bucket: p.Name, What: fmt.Sprintf(format, args...)}

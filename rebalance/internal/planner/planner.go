@@ -41,7 +41,8 @@ type Planner struct {
 	Seed     uint64
 	Log      *slog.Logger
 
-	// checked is from the last [Planner.CheckRebuildRoom].
+	// The field checked has the nodes' answers to the last [Planner.CheckRebuildRoom], which
+	// [Planner.recentSurvey] reuses.
 	checked atomic.Pointer[surveys]
 }
 
@@ -129,8 +130,10 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 	return plan, nil
 }
 
-// CheckFindings refuses to move a bucket to target and then do without the leaving nodes, if that
-// could replace a good copy with a bad one.
+// CheckFindings checks a planned change against the bucket's findings, which record copies that
+// differ or are unreadable. The change moves the bucket to the map in the argument target, and then
+// removes the nodes in the argument leaving. CheckFindings returns an error if that change could
+// replace a good copy with a bad one.
 func (p *Planner) CheckFindings(ctx context.Context, doc store.BucketDoc, target vbmap.Map, leaving []string) error {
 	found, err := p.Buckets.Findings.Of(ctx, doc)
 	if err != nil {
@@ -332,7 +335,8 @@ func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 		}
-		// Don't just reorder replicas: such a move would wait for the leaving nodes' disks.
+		// Leave a chain unchanged if its active stays the same. A move that only reordered the
+		// replicas would have to wait for the disks of the leaving nodes.
 		if old := doc.Map[vb]; chain.Active() == old.Active() {
 			target[vb] = old.Clone()
 		}

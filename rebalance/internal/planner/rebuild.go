@@ -49,8 +49,9 @@ func (a Avoid) has(c Copy) bool {
 // Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else
 // changes, and only the bucket's servers get copies. Each slot goes to a server group that the
 // chain lacks, if possible, and within that group to the node with the fewest copies for its
-// weight. A tie goes to the node that is already in the most chains that remain to be filled,
-// because it can't take a slot in those chains.
+// weight. If nodes are tied, the slot goes to the node that is already in the most chains that
+// remain to be filled. That node can't take a slot in those chains, so it has the fewest other
+// chances to get a replica.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
 	f := newFiller(doc, members, avoid)
 	filled := doc.Map.Clone()
@@ -69,7 +70,8 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 			}
 		}
 	}
-	// A node that was chosen early may have filled up since, so check each choice again.
+	// A node that was chosen for an early slot may have been given many more copies since, so check
+	// each choice again.
 	for vb, chain := range filled {
 		for place, node := range chain {
 			if node != doc.Map[vb][place] {
@@ -86,7 +88,8 @@ type filler struct {
 	members []cluster.Node
 	avoid   Avoid
 	groups  map[string]string
-	// inShort counts the empty slots that remain in each node's chains.
+	// For each node, the field inShort counts the empty slots that remain in the chains to which
+	// that node belongs.
 	copies, inShort map[string]int
 }
 

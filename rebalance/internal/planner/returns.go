@@ -15,8 +15,9 @@ func LacksReplicas(doc store.BucketDoc) bool {
 	return slices.ContainsFunc(doc.Map, func(chain vbmap.Chain) bool { return len(chain.Members()) < len(chain) })
 }
 
-// ShareOfRebuild estimates from document counts how much of the missing replicas' data a node still
-// has, from 0 to 1. The node must have loaded the buckets.
+// ShareOfRebuild estimates what share of the data that a rebuild would have to copy is still on the
+// given node. The estimate is based on document counts, and ranges from 0 to 1. The node must have
+// loaded the buckets.
 func (p *Planner) ShareOfRebuild(ctx context.Context, docs []store.BucketDoc, node string) float64 {
 	var present, missing float64
 	for _, doc := range docs {
@@ -35,8 +36,9 @@ func (p *Planner) ShareOfRebuild(ctx context.Context, docs []store.BucketDoc, no
 	return present / max(missing, 1)
 }
 
-// FailbackTarget returns a bucket's map with the same copies, in which the node of each failback is
-// active again for that failback's vbuckets.
+// FailbackTarget returns the map that a bucket has after the given failbacks. Each failback names a
+// node and some vbuckets, and that node becomes the active of those vbuckets again. No copies are
+// added or removed.
 func FailbackTarget(doc store.BucketDoc, failbacks ...catalog.Failback) vbmap.Map {
 	target := doc.Map.Clone()
 	for _, f := range failbacks {

@@ -16,11 +16,13 @@ type surveys struct {
 	byBucket map[string]map[string]capacity.Node
 }
 
-// surveysValidFor is how long sizes are good enough to order and group moves.
+// surveysValidFor is how long the vbucket sizes from a survey may be reused to order and group
+// moves.
 const surveysValidFor = 30 * time.Second
 
-// recentSurvey is like [Planner.survey], but reuses the answers from the check before a rebuild,
-// because an engine opens every data file for a survey. The result may have further nodes.
+// recentSurvey is like [Planner.survey], but reuses the answers that [Planner.CheckRebuildRoom] has
+// recently collected. A survey is expensive, because an engine opens every data file to answer it.
+// The result may include nodes that the caller didn't ask for.
 func (p *Planner) recentSurvey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
 	if last := p.checked.Load(); last != nil && time.Since(last.began) < surveysValidFor {
 		has := last.byBucket[bucket]
@@ -31,8 +33,8 @@ func (p *Planner) recentSurvey(ctx context.Context, bucket string, nodes []strin
 	return p.survey(ctx, bucket, nodes)
 }
 
-// SetSizes measures the vbuckets whose moves may be part of a set. A vbucket whose size can't be
-// determined is moved on its own.
+// SetSizes records the vbucket's size in the plan of each move that could run together with others,
+// in a [move.Set]. A vbucket whose size can't be determined is moved on its own.
 func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan, limits move.Limits) {
 	var sources []string
 	for _, plan := range plans {

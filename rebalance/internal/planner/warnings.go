@@ -17,11 +17,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Planned work may leave chains without a majority. That loses no data, and an operator may have no
-// choice, so the work goes ahead with a warning. Only the store is read.
+// A planned operation may leave a vbucket with fewer than the majority of copies that durable
+// writes need. That loses no data, and an operator may have no choice, so the operation goes ahead
+// with a warning. The warnings are computed from the store, without querying any node.
 
-// RebalanceWarning returns a line for each bucket that a valid request leaves with too few copies,
-// and [Planner.EngineWarning].
+// RebalanceWarning returns one line of warning for each bucket that would have too few copies after
+// the requested rebalance, followed by the result of [Planner.EngineWarning]. The request must be
+// valid.
 func (p *Planner) RebalanceWarning(ctx context.Context, request cluster.Request) string {
 	kept := lists.Union(request.Keep)
 	if request.Plan != nil {
@@ -51,8 +53,9 @@ func (p *Planner) EngineWarning() string {
 	return ""
 }
 
-// FailoverWarning returns a line for each bucket that lacks a majority without the given nodes.
-// lost has the vbuckets that the failover gives up, by bucket.
+// FailoverWarning returns one line of warning for each bucket in which failing over the given nodes
+// would leave vbuckets with fewer than the majority of copies that durable writes need. The
+// argument lost lists, by bucket, the vbuckets that the failover would lose altogether.
 func (p *Planner) FailoverWarning(ctx context.Context, nodes []string, lost map[string][]uint16) string {
 	return p.warnings(ctx, func(doc store.BucketDoc, s cluster.BucketSettings) string {
 		chains := vbmap.Failover(doc.Map, nodes...)
@@ -66,7 +69,9 @@ func (p *Planner) FailoverWarning(ctx context.Context, nodes []string, lost map[
 }
 
 // EditWarnings returns the warnings for a bucket whose replicas or minimum durability were edited.
-// Its chains keep their length until the next rebalance. Like its other limits, they don't name it.
+// The bucket's chains keep their length until the next rebalance, so one warning is about the
+// current map, and another about the map after that rebalance. Like the warnings about the bucket's
+// other limits, these warnings don't include the bucket's name.
 func (p *Planner) EditWarnings(doc store.BucketDoc, s cluster.BucketSettings) (warnings []string) {
 	if now := insync.MajorityWarning(doc.Name, s, doc.Map); now != "" {
 		warnings = append(warnings, strings.TrimPrefix(now, doc.Name+": "))
@@ -77,7 +82,8 @@ func (p *Planner) EditWarnings(doc store.BucketDoc, s cluster.BucketSettings) (w
 	return warnings
 }
 
-// tooFewNodes returns the warning for a bucket that is spread over the nodes in kept, or "".
+// tooFewNodes returns a warning if the nodes in the argument kept are too few to hold all copies of
+// a bucket's vbuckets. Otherwise it returns "".
 func tooFewNodes(doc store.BucketDoc, s cluster.BucketSettings, kept []string) string {
 	if len(kept) > doc.Replicas {
 		return ""
@@ -93,8 +99,9 @@ func tooFewNodes(doc store.BucketDoc, s cluster.BucketSettings, kept []string) s
 // warningTimeout is how long a store that hangs may delay the work.
 const warningTimeout = time.Second
 
-// warnings joins the warnings of all buckets. An error becomes a warning too, because it must
-// neither prevent the work nor look like a promise.
+// warnings joins the warnings of all buckets. If the store can't be read, the error is returned as
+// a warning too. Such an error must not prevent the operation, but returning no warning would
+// suggest that writes are sure to keep working.
 func (p *Planner) warnings(ctx context.Context, of func(store.BucketDoc, cluster.BucketSettings) string) string {
 	const unknown = "can't tell whether writes will fail: "
 	ctx, cancel := context.WithTimeout(ctx, warningTimeout)

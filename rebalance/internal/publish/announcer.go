@@ -32,7 +32,8 @@ type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
 	// announceSoon asks for an early check of one bucket. The check is repeated until the guard
-	// allows it and it has reached the node, or until the regular check is due.
+	// allows the bucket to be used and the given node has the bucket's current manifest, or until
+	// the regular check is due.
 	announceSoon struct {
 		bucket, node string
 		waited       time.Duration
@@ -43,9 +44,9 @@ type (
 )
 
 // refusedInterval is the interval at which the check of a bucket is retried after one of its nodes
-// has returned. If all of the bucket's engines have restarted, the bucket is held until the janitor
-// has compared the copies, and any collections that the store lacks are missing until the check
-// runs.
+// has returned. The interval is short for the case that all of the bucket's engines have restarted.
+// The guard then refuses the check until the janitor has compared the copies, and any collections
+// that the store lacks stay missing until the check has run.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
@@ -175,8 +176,8 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 // sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not
 // serve the bucket, because clients may connect to any node first. Very old engines refuse the
 // request. An outdated map does no harm on such a member, because the nodes with the data have the
-// newer one. An outdated list may name a node that refuses clients, so failed-over members get the
-// list too.
+// newer map. But an outdated list of nodes may send clients to a node that refuses them, so the
+// list is also sent to failed-over members.
 func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
@@ -202,9 +203,10 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	}
 }
 
-// sendToGuest updates a guest: a member that does not serve the bucket. Nodes accept even a map
-// older than their own, so the call must not overlap with a regular delivery, which starts as soon
-// as the node becomes a server of the bucket.
+// sendToGuest updates a guest: a member that does not serve the bucket. The call must not overlap
+// with a regular delivery of the map, which starts as soon as the node becomes a server of the
+// bucket. A node accepts even a map that is older than its own, so this call could otherwise
+// overwrite a newer map.
 func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	done, err := p.Locks.Take(ctx, at.bucket, at.node)
 	if err != nil {

@@ -42,7 +42,8 @@ var capabilities = []struct {
 	{"subdoc.AccessDeleted", []mcbp.Feature{mcbp.FeatureAccessDeleted}},
 }
 
-// bodyFromXattr are features of all engines in use that support subdocument operations.
+// bodyFromXattr are the features for replacing a document's body with an extended attribute. Every
+// engine in use that supports subdocument operations has them.
 var bodyFromXattr = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureReplaceBody}
 
 // defaultCapabilities are advertised until the nodes have reported their features.

@@ -49,8 +49,10 @@ func (p *Publisher) LockCollections(ctx context.Context, bucket string) (Collect
 
 // Change is [collections.Change] for the bucket's servers.
 //
-// A held bucket gets no change. But applications often create their collections at each start, and
-// expect to hear that they exist. So a request that would fail anyway gets its usual error.
+// While the guard holds the bucket, its collections can't be changed. But applications often try to
+// create their collections at each start, and expect the error that those collections already
+// exist. So if a request would fail even without the hold, Change returns that request's usual
+// error rather than the hold.
 func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
 	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
@@ -108,7 +110,8 @@ func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Ma
 	return collections.Current(ctx, readOnly{p.forClient(bucket)})
 }
 
-// readOnly is a [collections.Bucket] that can also be read while it is held.
+// readOnly is a [collections.Bucket] whose manifest can be read even while the guard holds the
+// bucket.
 type readOnly struct{ *manifests }
 
 // Load returns an empty record if the store is known to be outdated, because the stored record may
@@ -298,7 +301,8 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear refuses a joining node that has an active copy, which would lose its collections.
+// checkMayClear returns an error if a node that isn't a server of the bucket yet has an active
+// copy. Replacing that node's manifest would drop the copy's collections.
 func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	if slices.Contains(m.doc.Servers, node) {
 		return nil
@@ -313,8 +317,8 @@ func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	return err
 }
 
-// setManifest replaces a node's manifest, whose uid is given in the argument has. Its errors are
-// those of [collections.Bucket].
+// setManifest replaces a node's manifest. The argument named has is the uid of the manifest that is
+// being replaced. Its errors are those of [collections.Bucket].
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, has uint64, m collections.Manifest) error {
 	set := enginecmd.SetManifest{Manifest: kv.Manifest{UID: m.UID, Text: m.Text()}}
 	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, set)

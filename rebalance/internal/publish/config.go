@@ -204,9 +204,10 @@ func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) 
 // The manager has no data, so it is in no other list.
 //
 // The Java SDK identifies nodes by host and management port, and rejects a list in which a node has
-// no management port. So if the manager answers on behalf of all nodes, each node's data port is
-// also listed as its management port, under the variant (plain or TLS) that clients of this cluster
-// do not use.
+// no management port. So if the manager answers on behalf of all nodes, each node still needs a
+// management port of its own, and its data port is listed for that purpose. That port is listed
+// under the variant that this cluster's clients don't use: as the TLS management port if they use
+// plain connections, and the other way round.
 func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
 	data := "kv"
 	answering := "mgmt"

@@ -11,9 +11,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// FirstManifest returns the initial manifest of a new bucket. Engines up to 7.6 may still have that
-// of an earlier bucket on disk. In that case FirstManifest sets a default manifest with a higher
-// uid on all nodes, and returns it. Otherwise it returns nil.
+// FirstManifest returns the initial manifest of a new bucket. Engines up to 7.6 may still have the
+// manifest of an earlier bucket on disk. In that case FirstManifest sets a default manifest with a
+// higher uid on all nodes, and returns that manifest. If no engine has an old manifest,
+// FirstManifest returns nil.
 //
 // The argument used lists the nodes that have found data in the bucket's files. If there are any,
 // nothing is sent, because the bucket keeps their collections.

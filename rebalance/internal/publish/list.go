@@ -58,14 +58,16 @@ func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List,
 // revision, and the publisher's lists have higher ones.
 const provisionalRevision = 1
 
-// IsPublished reports whether the engine has been sent more than an identity: it has been in use.
+// IsPublished reports whether the engine has been sent a real list of nodes, rather than just the
+// provisional list that carries its identity. If so, the engine has been in use.
 func (l *List) IsPublished() bool {
 	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
 }
 
 // Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets as.Engine if
 // it has none. An identity can only be stored with a list of nodes, and an empty list crashes some
-// SDKs, so an engine without a list gets the one that current returns.
+// SDKs, so an engine without a list is sent the list that the function in the argument current
+// returns.
 func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil
@@ -122,8 +124,9 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		// The engine's list is up to date. A list without an identity is written anyway, because
-		// the caller may have just cleared that identity.
+		// The engine's list is up to date, so there is nothing to send. But if the list has no
+		// identity, it is sent anyway: the caller may have just cleared the identity, and the
+		// engine has to get that change.
 		case l.Engine != "":
 			return nil
 		}

@@ -73,8 +73,9 @@ func (p *Publisher) readList(ctx context.Context) (config, error) {
 	return p.listing.update(docs, members, p.TLS)
 }
 
-// update returns the list for these buckets. The revision only grows if the content changes.
-// Otherwise the list would be sent again for every move of a vbucket.
+// update returns the list for these buckets. The revision only grows if the content changes. If the
+// revision grew with every change of a bucket's map, the list would be sent again for every move of
+// a vbucket.
 func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next config, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

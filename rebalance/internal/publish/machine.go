@@ -14,8 +14,8 @@ import (
 // answered. It has no goroutine, clock or logger.
 //
 // Nodes accept even a configuration that is older than their own, so only one attempt runs at a
-// time per node. A cancelled attempt may still arrive after its successor, so the successor is
-// repeated later.
+// time per node. A cancelled attempt may still reach the node after the next attempt, and overwrite
+// the newer configuration. So the newer configuration is sent once more later.
 type machine struct {
 	// minBatchDelay is the minimum interval between two maps of a bucket.
 	minBatchDelay time.Duration
@@ -27,8 +27,9 @@ type machine struct {
 
 // publication is the state of one bucket.
 type publication struct {
-	// reading means that the map is being read from the store. again means that another read must
-	// follow. rereading means that a retry is scheduled.
+	// The field reading is set while the map is being read from the store. The field again is set
+	// if another read must follow the current one. The field rereading is set while the retry of a
+	// failed read is scheduled.
 	reading, again, rereading bool
 	// batching means that the last map was sent a moment ago, so the next one is delayed unless a
 	// caller is waiting for it.
@@ -53,8 +54,8 @@ type delivery struct {
 	sent    int64
 	sending bool
 	// mayArriveLate means that a cancelled attempt, possibly by an earlier publisher, may still
-	// arrive. repeat means that latest must be sent again, because such an attempt may have
-	// overwritten it or the node has lost it.
+	// reach the node. The field repeat means that the configuration in the field latest must be
+	// sent again, because such an attempt may have overwritten it, or because the node has lost it.
 	mayArriveLate, repeat bool
 	// retryTimer and repeatTimer are the valid timers, 0 if there is none.
 	retryTimer, repeatTimer int
@@ -84,9 +85,10 @@ const RetryPause = time.Second
 // AttemptLimit is the timeout of one attempt to send a node something.
 const AttemptLimit = 10 * time.Second
 
-// publishTimeout is the timeout for callers that wait for a map to be published. It covers an
-// attempt that is already in progress, and then the caller's own. The extra time lets the answer
-// arrive first, because it is more informative than a timeout.
+// publishTimeout is the timeout for callers that wait for a map to be published. It allows for two
+// attempts: one that is already in progress, and then the attempt that sends the caller's map. The
+// extra two seconds let the result of that attempt reach the caller before the timeout does,
+// because the result is more informative.
 const publishTimeout = 2*AttemptLimit + 2*time.Second
 
 // effect is an action that a [machine] asks its process to carry out.
@@ -151,8 +153,10 @@ func (m *machine) handleMapChange(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleAdmissionChanged updates the list of nodes, but never publishes the first list: until a
-// caller asks for one to be published, the store may be an outdated copy.
+// handleAdmissionChanged updates the list of nodes after a node has begun or ceased to admit
+// clients. It does nothing until some caller has asked for the list to be published. Before that
+// first request, the store may be an outdated copy, and a list that was built from it could name
+// the wrong nodes.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
@@ -163,8 +167,8 @@ func (m *machine) handleAdmissionChanged() []effect {
 // replicaDelay is how long a new replica may stay unknown to clients.
 const replicaDelay = 500 * time.Millisecond
 
-// handleReplicaAdded records a change that no client waits for. It goes out with the next map, or
-// after replicaDelay.
+// handleReplicaAdded records that a bucket's map has gained a replica. No client waits for such a
+// change, so it is published with the next map, or after replicaDelay at the latest.
 func (m *machine) handleReplicaAdded(bucket string) []effect {
 	if pub := m.publication(bucket); !pub.deferred {
 		pub.deferred = true
@@ -314,10 +318,11 @@ func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 
 // distribute sends a newly read configuration to all servers.
 //
-// A former server keeps the last map that lists it, which also shows where the vbuckets are. If a
-// node answered NOT_MY_VBUCKET with a map that omits the node itself, gocbcore would close that
-// connection and never recover. The list of nodes is not sent in such answers, so a former server
-// is sent the list one more time.
+// A former server isn't sent the new map. It keeps the last map that lists it, which also shows
+// where the vbuckets are. The reason is that a node includes its map in NOT_MY_VBUCKET answers, and
+// if that map omitted the node itself, gocbcore would close the connection and never recover. The
+// list of nodes is not included in such answers, so a former server is sent that list one more
+// time.
 func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	pub.newest = ready
 	for _, node := range ready.servers {

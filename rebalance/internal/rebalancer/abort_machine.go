@@ -12,8 +12,8 @@ import (
 )
 
 // abortMachine decides whether a node's failure or restart aborts a rebalance, and with which
-// cause; [crashVerdict] does the same for a crashed replication. A rebalance that is being stopped
-// is left to finish, because the stop has a timeout anyway.
+// cause. [crashVerdict] makes the same decision for a crashed replication. A rebalance that is
+// already being stopped isn't aborted, because the stop has a timeout anyway.
 type abortMachine struct {
 	// skips means that the rebalance goes on with the next bucket if it has to refuse one: see
 	// [isRefusal].
@@ -60,7 +60,8 @@ const preparations = 3
 func (m *abortMachine) nextBucket(name string) { m.bucket, m.restarts = name, 0 }
 
 // beginPreparation is called for each preparation. It reports whether a node has restarted since
-// the last one, so that all buckets need repair.
+// the previous preparation began. If so, the janitor has to repair all buckets, and not just the
+// current one.
 func (m *abortMachine) beginPreparation() (afterRestart bool) {
 	afterRestart, m.restarted = m.restarted != "", ""
 	return afterRestart
@@ -110,9 +111,9 @@ func isRefusal(err error) bool {
 	return errors.Is(err, cluster.ErrCopiesInDoubt)
 }
 
-// handleNodeRestarted ends the moves, because the janitor has to compare the restarted node with
-// its replicas before it may serve clients. Before the first move, the preparation is simply
-// repeated.
+// handleNodeRestarted handles the restart of a node. If vbuckets are being moved, it aborts the
+// moves, because the restarted node may not serve clients until the janitor has compared its copies
+// with their replicas. If no move has begun yet, the bucket's preparation is simply repeated.
 func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	switch cause := (&cluster.NodeRestartedError{Node: node}); {
 	case m.blaming:
@@ -153,10 +154,10 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 }
 
 // crashVerdict decides whether the crash of a replication, in any bucket, aborts the moves of the
-// given bucket, whose nodes are listed in servers. A crash on a node that is no longer a server
-// does no harm. It is reported when a failed-over node comes back, because its agent couldn't
-// report it earlier. Crashes before and after the moves are ignored too, because the connection is
-// restarted.
+// given bucket, whose nodes are listed in servers. A crash on a node that is no longer a server of
+// the bucket does no harm. Such a crash is reported when a failed-over node comes back, because the
+// node's agent couldn't report it earlier. Crashes before and after the moves are ignored too,
+// because the connection is restarted.
 func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
 	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
 		return verdict{}
@@ -164,8 +165,8 @@ func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.Repl
 	return verdict{abortMoves, crashCause(moves, e)}
 }
 
-// crashCause returns why the crash of a replication ends the rebalance: the failure of a move, if
-// one is to blame.
+// crashCause returns the error with which a rebalance ends after a replication has crashed. If the
+// crash can be attributed to one move, the error is reported as the failure of that move.
 func crashCause(moves *move.Mover, e dcp.ReplicationCrashed) error {
 	cause := e.Reason
 	var replication *dcp.ReplicationError

@@ -29,8 +29,9 @@ type bucketWork struct {
 	order Order
 	// name is the bucket's name, and run the ID of the rebalance.
 	name, run string
-	// stage counts the bucket entries that come before this one in the report. It only matters for
-	// a [KeepCopy], which goes through its one bucket several times.
+	// stage is the index of this work's entry among the buckets in the rebalance's report. It only
+	// matters for a [KeepCopy], which processes the same bucket several times, and adds an entry
+	// for each stage.
 	stage int
 	// repairAll makes the janitor check all buckets first, because a restarted node admits no
 	// clients until the janitor has checked it.
@@ -46,9 +47,9 @@ type bucketWork struct {
 	keepsActives bool
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
-	// early has the target map that [bucketWork.narrowReservation] has chosen before the repair, if
-	// any, and the bucket's map at that time. That target is only used if the repair leaves the map
-	// unchanged.
+	// early holds two maps: the target that [bucketWork.narrowReservation] has chosen before the
+	// janitor's repair, if any, and the map that the bucket had at that time. The early target is
+	// only used if the repair leaves the bucket's map unchanged.
 	early struct{ from, target vbmap.Map }
 	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -57,9 +58,10 @@ type bucketWork struct {
 	discarded cluster.Divergence
 	// evicts is as in [cluster.BucketReport].
 	evicts uint64
-	// inDoubt lists the vbuckets that can't get their planned chains because of findings. staying
-	// lists the nodes that can't leave because of findings. refusal is the error to report for
-	// those vbuckets, once the other moves are done.
+	// These fields record the effects of findings (see findings.go). The field inDoubt lists the
+	// vbuckets that can't get their planned chains. The field staying lists the nodes that can't
+	// leave the bucket. The field refusal is the error to report for the vbuckets in inDoubt, once
+	// the other moves are done.
 	inDoubt []uint16
 	staying []string
 	refusal error
@@ -158,7 +160,8 @@ func (w *bucketWork) recheck(plan move.Plan) error {
 	return cmp.Or(w.recheckFindings(plan), w.recheckCollections(plan))
 }
 
-// join makes the nodes from [bucketWork.joining] servers of the bucket, if it may be changed.
+// join adds the nodes that [bucketWork.joining] returns to the bucket's servers. It fails if the
+// guard doesn't allow the bucket to be changed.
 func (w *bucketWork) join(ctx context.Context) error {
 	err := w.Guard.Pass(ctx, nodes.Change, w.name, "")
 	if errors.Is(err, nodes.ErrNotCompared) || errors.Is(err, nodes.ErrNobodyAnswered) {
@@ -180,9 +183,10 @@ func (w *bucketWork) join(ctx context.Context) error {
 }
 
 // joining returns the nodes that must be servers of the bucket during the repair. Usually these are
-// the kept nodes. But an operator's rebalance recreates the lost vbuckets that the repair doesn't
-// find, and a node that was added back may have them even if it isn't kept. So if vbuckets are
-// lost, all active members join. Those that aren't kept leave again after the moves.
+// the nodes in the field kept. The exception is an operator's rebalance of a bucket with lost
+// vbuckets, which recreates those vbuckets empty unless the repair finds a copy. A node that was
+// added back may have such a copy, even if that node isn't meant to hold the bucket. So in that
+// case all active members join, and those that aren't in kept leave again after the moves.
 func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
@@ -193,9 +197,10 @@ func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	return names, err
 }
 
-// narrowReservation chooses the target map early if nodes have joined, so that the repair deletes
-// their old copies unless a move needs them. It doesn't store the target yet, because diverged
-// copies would then look like the leftovers of moves.
+// narrowReservation chooses the target map before the repair, if nodes have just joined the bucket.
+// The janitor has reserved the old copies on those nodes, in case a move can reuse them. With the
+// target known, the repair can delete the old copies that no move needs. The target isn't stored
+// yet, because diverged copies would then look like the leftovers of moves.
 func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if len(w.Janitor.Reserved(w.name)) == 0 {
 		return nil
@@ -223,9 +228,9 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// This only applies if no operator has consented to discarding copies. The manager's own
-		// decision requires that the changes are saved, whereas an operator's consent holds even if
-		// nothing can be saved.
+		// This only applies if no operator has consented to discarding copies. When the manager
+		// decides by itself to discard a copy, it must first save the copy's diverged changes. With
+		// an operator's consent, the copy is discarded even if nothing can be saved.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -249,8 +254,9 @@ func (w *bucketWork) checkPlan(ctx context.Context) error {
 	return planner.CheckBucket(w.order.Plan, doc)
 }
 
-// target returns the map to move to. A plan's map is used as it is, so after the repair the bucket
-// must still have the map that the plan starts from.
+// target returns the map to move to. If the rebalance was started from a plan, the plan's target
+// map is used unchanged. In that case the repair must have left the bucket with the map that the
+// plan starts from.
 func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map, error) {
 	earlier, chosen := w.order.Targets[w.name]
 	rules := vbmap.Rules{VBuckets: doc.VBuckets, Copies: doc.Replicas + 1, Nodes: settings.NamesOf(w.kept), Complete: true}
@@ -389,8 +395,8 @@ func (w *bucketWork) dropAborted(aborted []uint16) {
 	w.plans = slices.DeleteFunc(slices.Clone(w.plans), func(p move.Plan) bool { return slices.Contains(w.aborted, p.VB) })
 }
 
-// remaining returns the nodes that should hold the bucket, and those that still have to because a
-// move was aborted or skipped.
+// remaining returns the nodes that stay servers of the bucket after the moves: the nodes that are
+// meant to hold it, and the nodes that can't leave because a move was aborted or skipped.
 func (w *bucketWork) remaining(doc store.BucketDoc) []string {
 	names := lists.Union(settings.NamesOf(w.kept), w.staying)
 	for _, vb := range w.aborted {
@@ -403,9 +409,9 @@ func (w *bucketWork) publish(ctx context.Context) {
 	w.Buckets.TryPublish(ctx, w.name, w.Log.With("part", "rebalancer", "bucket", w.name))
 }
 
-// verify polls all servers until their copies and streams match the map. Copies that the moves
-// should have deleted are deleted again. Other copies on a leaving node must not be deleted, and
-// count as a difference.
+// verify polls all servers until their copies and streams match the map. If a leaving node still
+// has a copy that a move should have deleted, verify repeats the deletion. Any other copy on a
+// leaving node must not be deleted, and counts as a mismatch with the map.
 func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []string) error {
 	deadline := time.Now().Add(verifyTimeout)
 	for {
@@ -464,9 +470,10 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 //   - An operator's rebalance does, but not while a failed-over node may still have their data.
 //   - A reconciliation doesn't, unless one of the following exceptions applies.
 //
-// There are two exceptions, for an operator's rebalance and for a reconciliation. A cache isn't
-// worth waiting for. Nor is an ephemeral bucket whose failed-over nodes are all down, because it
-// won't survive their restart. If such a node was only cut off, its copies are kept as diverged. A
+// There are two exceptions, for an operator's rebalance and for a reconciliation. The first is a
+// cache: its data isn't worth waiting for a failed-over node. The second is an ephemeral bucket
+// whose failed-over nodes are all down, because its data won't survive the restart of those nodes.
+// If such a node turns out to have been only cut off, its copies are kept as diverged copies. A
 // reconciliation may recreate the vbuckets of such buckets because their failover has already
 // accepted the loss.
 //

@@ -9,9 +9,9 @@ import (
 )
 
 // checkCollections makes sure that no active moves while the servers' collections are in conflict.
-// A copy that becomes active drops every collection that its new node's manifest lacks. An
-// automatic rebalance or a [RequestedRebuild] then only moves replicas, and any other rebalance is
-// refused.
+// A copy that becomes active drops every collection that its new node's manifest lacks. So during a
+// conflict, an automatic rebalance or a [RequestedRebuild] only moves replicas, and any other
+// rebalance is refused.
 func (w *bucketWork) checkCollections(ctx context.Context) error {
 	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the stored record of conflicts may be 30 s old
 		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("collections_not_shared", "err", err)

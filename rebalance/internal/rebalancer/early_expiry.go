@@ -10,12 +10,12 @@ import (
 )
 
 // checkExpiry checks whether a new copy of the bucket would let documents expire too early, because
-// of a maximum TTL. If so, it refuses the bucket if the order asks for that, and otherwise logs a
-// warning.
+// of a maximum TTL. If there is that risk, checkExpiry logs a warning, or refuses the bucket if the
+// order has RefusesExpiry set.
 //
-// An automatic rebalance then only moves replicas. It doesn't even promote an existing copy,
-// because that copy may have been built with shortened expiries, or may be rolled back to zero and
-// built again.
+// While the risk exists, an automatic rebalance only moves replicas. It doesn't even promote an
+// existing copy, because that copy may have been built with shortened expiries, or may be rolled
+// back to zero and built again.
 func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -45,8 +45,8 @@ func ExpiryRefusal(bucket string) error {
 }
 
 // withActivesOf returns a target map in which each vbucket keeps the active that it has in the
-// current map. If the target wanted that node as a replica, the node that it wanted as the active
-// takes that replica slot instead.
+// current map. If the argument target makes the current active a replica, the two nodes swap
+// places: the node that target would have made the active takes that replica slot instead.
 func withActivesOf(current, target vbmap.Map) vbmap.Map {
 	target = target.Clone()
 	for vb, chain := range target {

@@ -16,8 +16,8 @@ import (
 // findings decides which moves are still safe for such a vbucket. This file applies that decision
 // to every kind of rebalance except [KeepCopy], in which an operator has chosen the copy to keep.
 
-// restrict returns the map target, without the moves that the findings forbid. What happens because
-// of the moves that are left out depends on the kind of rebalance:
+// restrict returns the given target map without the moves that the findings forbid. If any moves
+// are forbidden, the kind of rebalance decides what happens next:
 //
 //   - An automatic run or a rebuild goes on without them.
 //   - Any other rebalance is refused. But if the allowed moves restore replicas, and it wasn't

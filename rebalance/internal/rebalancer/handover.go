@@ -12,24 +12,25 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The buckets of a handover move one after the other, but share one wait for the disks: their swaps
-// only wait until the writes from before the handover began are persisted. By the time a later
-// bucket moves, that wait is long over, so it wouldn't notice a disk that has hung since. A bucket
-// therefore only shares the wait while the nodes that get its actives are seen to persist
-// something. This file polls those nodes to find out.
+// A handover moves its buckets one after the other, but only waits once for the disks. Before an
+// active swaps roles with its replica, the swap only waits until the writes from before the whole
+// handover are persisted. By the time a later bucket moves, those writes have long been persisted,
+// so its swaps wouldn't notice a disk that has hung since. A bucket may therefore only rely on the
+// shared wait while the nodes that get its actives keep persisting writes. This file polls those
+// nodes to check that they do.
 
 // flushInterval is how recently a disk must have persisted something to count as working.
 const flushInterval = time.Second
 
-// flushes is a reading of the copies on the nodes that get a bucket's actives. The field flushing
-// lists the nodes that have persisted something since the previous reading.
+// flushes is the result of one poll of the copies on the nodes that get a bucket's actives. The
+// field flushing lists the nodes that have persisted something since the previous poll.
 type flushes struct {
 	work     *bucketWork
 	copies   nodeCopies
 	flushing []string
 }
 
-// flushesDue means that it is time for the next reading.
+// flushesDue means that it is time for the next poll.
 type flushesDue struct{ last flushes }
 
 // nodeCopies has the copies of a bucket, by node.
@@ -64,8 +65,9 @@ func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	return copies
 }
 
-// awaitFlushes gives each target that has unpersisted writes up to [flushInterval] to show that its
-// disk works.
+// awaitFlushes checks the disks of the nodes that the bucket's moves go to. If such a node has
+// unpersisted writes, it gets up to [flushInterval] to persist some, which shows that its disk
+// works.
 func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
 	first, began := w.readTargets(ctx), time.Now()
 	f := flushes{work: w, copies: first}
@@ -77,7 +79,7 @@ func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
 	return f
 }
 
-// handleFlushes tells the mover which disks work, and asks again later.
+// handleFlushes reports to the mover which nodes have working disks, and schedules the next poll.
 func (r *rebalancer) handleFlushes(c *actors.Context, f flushes) {
 	if f.work == r.current && !r.mover.Over {
 		r.mover.machine.ShareWait(r.earlier[f.work.name], f.flushing)

@@ -56,8 +56,8 @@ func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 }
 
 // CheckConsent refuses a choice that loses documents, unless the argument allowsLoss is set.
-// Without allowsLoss it also refuses to keep a vbucket's only copy, because the only point of that
-// is to accept a loss.
+// Without allowsLoss it also refuses to keep a vbucket's only copy. Such a choice has no other
+// copies to replace, so its only purpose can be to accept the loss of documents.
 func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsLoss bool) error {
 	if allowsLoss {
 		return nil
@@ -95,10 +95,10 @@ func (c Chosen) fillStage() int {
 	return 1 + 2*replicas
 }
 
-// target returns the map at the end of a stage. It fails if anything else has changed a chain,
-// because the chosen copy may then no longer be the source of the others. It also fails if the run
-// was interrupted before the switchover, because the chosen copy may since have been rebuilt from
-// the wrong one.
+// target returns the map at the end of a stage. It fails if something other than this rebalance has
+// changed a chain, because the other copies might then no longer be built from the chosen copy. It
+// also fails if the rebalance was interrupted before the switchover, because the chosen copy may
+// since have been rebuilt from a wrong copy.
 func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbmap.Map, error) {
 	target := doc.Map.Clone()
 	for _, vb := range slices.Sorted(maps.Keys(c)) {
@@ -131,9 +131,10 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	return chain
 }
 
-// fillChosen returns the map target with the empty slots of the chosen vbuckets filled, if this is
-// the stage for that. It avoids the nodes that still have a copy outside the chain. The janitor
-// hasn't deleted such a copy, so it may have data that is needed.
+// fillChosen fills the empty replica slots of the chosen vbuckets in the given target map, and
+// returns the result. It only does so in the extra stage at the end of a [KeepCopy]. It avoids
+// nodes that still have a copy of the vbucket outside its chain: the janitor hasn't deleted such a
+// copy, so the copy may have data that is needed.
 func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.stage != w.order.Chosen.fillStage() {
 		return target, nil

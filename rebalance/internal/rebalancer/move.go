@@ -47,7 +47,8 @@ type runningMove struct {
 	since time.Time
 	// advanced is when the move last made progress.
 	advanced time.Time
-	// recorded gets the result of [moveEnv.recordSources]. It is nil until the takeover.
+	// The channel recorded delivers the result of [moveEnv.recordSources]. It is nil until the
+	// takeover begins.
 	recorded <-chan error
 }
 
@@ -72,8 +73,9 @@ type timerDue struct {
 	at    time.Time
 }
 
-// requestBackstop is longer than any watchdog, so that the machine times out first, and can name
-// the node that did not answer.
+// requestBackstop is the timeout of a move's requests to workers. It is longer than any of the
+// move's own watchdog timers, so that the move's machine times out first, and can name the node
+// that did not answer.
 const requestBackstop = time.Hour
 
 // waitReportInterval is how often a move reports what it waits for.
@@ -107,7 +109,8 @@ type (
 	backfillDone   struct{ vb uint16 }
 	moveAwaitsDisk struct{ vb uint16 }
 	moveReady      struct{ vb uint16 }
-	// moveAbortRefused means that the switch has begun.
+	// moveAbortRefused means that a move can't be aborted any more, because its switch to the new
+	// chain has begun.
 	moveAbortRefused struct{ vb uint16 }
 	moveEnded        struct {
 		vb        uint16
@@ -162,7 +165,7 @@ func (m *runningMove) begin(c *actors.Context) {
 	c.SendAfter(waitReportInterval, toMove{m.plan.VB, waitReportDue{}})
 }
 
-// handleEvent handles anything but an answer, and returns the machine's effects.
+// handleEvent handles every event except a worker's answer, and returns the machine's effects.
 func (m *runningMove) handleEvent(c *actors.Context, event any) []move.Effect {
 	switch msg := event.(type) {
 	case waitReportDue:
@@ -264,9 +267,9 @@ func (m *runningMove) announceStep(c *actors.Context, step cluster.Step) {
 	m.Events.Publish(event)
 }
 
-// ask sends a command to a worker, whose answer arrives as an [actors.Response]. The bucket may
-// have become held since the rebalance checked it, for example because the nodes turn out to have a
-// newer map. The command then fails without being sent.
+// ask sends a command to a worker, whose answer arrives as an [actors.Response]. The guard may have
+// put the bucket on hold since the rebalance checked it, for example because the nodes turn out to
+// have a newer map than the store. In that case the command fails without being sent.
 func (env moveEnv) ask(c *actors.Context, e move.Ask) {
 	if hold := env.Guard.Hold(env.bucket, e.Command); hold != nil {
 		c.Send(c.Self(), actors.Response{Tag: e.ID, Err: hold})
@@ -296,9 +299,10 @@ func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan e
 	return recorded
 }
 
-// commit writes the new chains into the map, and has the map published. It first waits until the
-// purge seqnos of the old actives are stored. The channel recorded delivers the result of that. If
-// it is nil, commit stores them itself.
+// commit writes the new chains into the map, and has the map published. The purge seqnos of the old
+// actives must be stored first. If the caller has already begun to store them with
+// [moveEnv.recordSources], it passes that call's channel in the argument recorded, and commit waits
+// for the result. If the argument is nil, commit stores the purge seqnos itself.
 func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan error) {
 	if recorded == nil {
 		recorded = env.recordSources(c, e.Plans...)

@@ -19,8 +19,8 @@ import (
 )
 
 // Mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides.
-// It runs in its owner's process, which must trap exits, pass its messages to [Mover.Handle], and
-// check Over after each call.
+// It runs in its owner's process. That process must trap exits, pass each message that it receives
+// to [Mover.Handle], and check the field Over after each call.
 type Mover struct {
 	// recheck may refuse a move just before it starts, and again after it has waited for disks.
 	recheck func(move.Plan) error
@@ -46,8 +46,8 @@ type Mover struct {
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
-	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic
-	// counter at the start.
+	// The field counting lists, by node, the vbuckets whose traffic is counted as move traffic. The
+	// field carriedBefore is the value that the traffic counter had when the moves began.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
@@ -151,8 +151,8 @@ func (m *Mover) readCopies(c *actors.Context, nodes []string) {
 	}
 }
 
-// fail ends the moves for a reason that none of them reported. Moves that are being stopped
-// continue.
+// fail ends the moves because of an error that came from outside, rather than from one of the
+// moves. If the moves are already being stopped, fail leaves them to finish.
 func (m *Mover) fail(c *actors.Context, err error) {
 	m.measure(c)
 	m.perform(c, m.machine.Fail(err))
@@ -263,8 +263,8 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
 			m.set = m.moves[e.Plans[0].VB]
 		case move.Proceed:
-			// The effects of a refusal go first, so that they end the moves before any other switch
-			// begins.
+			// If the move is refused, the resulting effects go to the front of the queue, so that
+			// they end all moves before another move can begin its switch.
 			effects = append(m.proceed(c, e.VB), effects...)
 		case move.StopMove:
 			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
@@ -330,7 +330,8 @@ func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.P
 	return nil
 }
 
-// proceed lets a move begin its switch. If it may not, it returns the effects of the failure.
+// proceed lets a move begin its switch. If the function recheck now refuses the move, the move
+// fails instead, and proceed returns the effects of that failure.
 func (m *Mover) proceed(c *actors.Context, vb uint16) []move.MoverEffect {
 	plan, _ := m.machine.InFlight(vb)
 	if err := m.recheck(plan); err != nil {
@@ -375,7 +376,8 @@ func (m *Mover) applyThrottle(c *actors.Context) {
 // countInterval is how long a vbucket's traffic may go on being counted after its move.
 const countInterval = time.Second
 
-// count makes the replications count the traffic of the moves.
+// count updates the set of vbuckets whose traffic the replications count as move traffic. It does
+// so at most once per [countInterval].
 func (m *Mover) count(now time.Time) {
 	if now.Sub(m.counted) < countInterval {
 		return

@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Kind says what a rebalance is for. Callers can choose the text in a request's field Who, but they
-// can't set the kind, so decisions rely on the kind. Its values are stored.
+// Kind says what a rebalance is for. Decisions depend on the kind rather than on a request's field
+// Who, because callers can put any text in Who, but can't set the kind. The values of Kind are
+// written to the store.
 type Kind string
 
 const (
@@ -22,9 +23,11 @@ const (
 	Reconciliation Kind = "reconciliation"
 	// Rebuild fills the replica slots that a failover has emptied.
 	Rebuild Kind = "rebuild"
-	// Return gives their vbuckets back to nodes that were added back automatically.
+	// Return moves vbuckets back to the nodes that had them before a failover, after those nodes
+	// were added back automatically.
 	Return Kind = "return"
-	// Failback gives its actives back to an engine that has crashed without a failover.
+	// Failback makes an engine's copies active again, after that engine has crashed and its node
+	// wasn't failed over.
 	Failback Kind = "failback"
 	// Handover moves the actives of a node that is about to stop to their replicas.
 	Handover Kind = "handover"
@@ -47,8 +50,8 @@ var kinds = map[Kind]struct {
 	Handover:         {who: "automatic handover"},
 }
 
-// Automatic reports whether the manager starts such a rebalance by itself. It must then not apply
-// changes that an operator has only prepared.
+// Automatic reports whether the manager starts such a rebalance by itself. An automatic rebalance
+// must not apply changes that an operator has prepared, but not yet started.
 func (k Kind) Automatic() bool { return kinds[k].who != "" }
 
 // Balances reports whether the buckets get balanced maps.
@@ -65,9 +68,10 @@ func (k Kind) Yields() bool { return kinds[k].yields }
 // Rebuilds reports whether the rebalance only builds replicas, on the current servers.
 func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild || k == KeepCopy }
 
-// skipsRefused reports whether the rebalance goes on if a bucket is refused. A graceful failover
-// needs all buckets, the stages of a [KeepCopy] depend on each other, and the automatic kinds are
-// started again for the remaining buckets.
+// skipsRefused reports whether the rebalance goes on with the next bucket if it has to refuse one.
+// A graceful failover doesn't, because it needs all buckets. A [KeepCopy] doesn't, because its
+// stages depend on each other. The automatic kinds don't need to, because the manager starts them
+// again for the remaining buckets.
 func (k Kind) skipsRefused() bool { return !k.Automatic() && k != KeepCopy && k != GracefulFailover }
 
 // Order returns an order of an automatic kind.

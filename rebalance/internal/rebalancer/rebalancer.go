@@ -26,8 +26,8 @@ type rebalancer struct {
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
 	current *bucketWork
-	// discarded holds the copies that were deleted when nodes rejoined the pending buckets. It is
-	// nil until the first preparation has ended.
+	// discarded holds, by bucket, the diverged copies that [bucketWork.rejoinAll] has deleted in
+	// the buckets that haven't begun yet. It is nil until the first bucket's preparation has ended.
 	discarded map[string]cluster.Divergence
 	// earlier has the copies of all buckets at the start of a handover.
 	earlier map[string]nodeCopies
@@ -241,7 +241,8 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 	})
 }
 
-// apply carries out a verdict. After abortMoves, it is checkMovesOver that ends the rebalance.
+// apply carries out a verdict. The action abortMoves only ends the moves. Once they are over,
+// [rebalancer.checkMovesOver] ends the rebalance.
 func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	switch v.action {
 	case abortMoves:
@@ -273,8 +274,9 @@ func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue b
 	return r.apply(c, v)
 }
 
-// watchIfFull starts to watch a node if it is full. Moves away from the node may free space, so
-// only the moves to it have to make progress.
+// watchIfFull starts to watch a node if it is full. A full node doesn't end the rebalance at once,
+// because the moves away from it may free space. Only the moves to that node have to keep making
+// progress.
 func (r *rebalancer) watchIfFull(c *actors.Context, name string) {
 	if r.inMoves && r.full[name] == nil && slices.Contains(r.needed.Names, name) && r.needed.Full(name) {
 		r.full[name] = &nodes.FullNode{}
@@ -426,7 +428,8 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 	return nil
 }
 
-// Terminate ends the moves. They are linked, but a normal exit doesn't propagate over a link.
+// Terminate ends the moves. Their processes are linked to the rebalancer, but a normal exit doesn't
+// propagate over a link.
 func (r *rebalancer) Terminate(c *actors.Context, _ error) {
 	if r.mover != nil {
 		r.mover.End(c)

@@ -9,17 +9,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Balancing a bucket can take hours, and durable writes to the later buckets may depend on copies
-// that a returning node already has. So those copies rejoin their chains before the first move.
+// A rebalance handles one bucket at a time, and each can take hours. Meanwhile, a later bucket may
+// have too few replicas for durable writes, although a returning node already has copies that could
+// fill the empty slots. So before the first move, the old copies on returning nodes are put back
+// into their chains, in all buckets of the rebalance.
 
-// readmits reports whether old copies may fill empty replica slots without a move. They may not if
-// the order has a plan, because a plan has to start from the map for which it was computed.
+// readmits reports whether this rebalance may put a returning node's old copies straight into empty
+// replica slots, without a move. A rebuild may not. Nor may a rebalance that was started from a
+// plan, because filling the slots changes the map, and a plan has to start from the map for which
+// it was computed.
 func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
-// rejoinAll lets returning nodes rejoin this bucket and the buckets in later. It handles them in
-// parallel, so that a small bucket doesn't wait for the warm-up of a large one. It returns the
-// copies that it has discarded in the later buckets. Only this bucket's error is returned, because
-// the other buckets are prepared when the rebalance reaches them.
+// rejoinAll lets returning nodes rejoin this bucket, and also the buckets named in the argument
+// later. It handles the buckets in parallel, so that a small bucket doesn't wait for the warm-up of
+// a large one. It returns the copies that it has discarded in the later buckets. Only this bucket's
+// error is returned, because the other buckets are prepared when the rebalance reaches them.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {

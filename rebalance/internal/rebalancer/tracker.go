@@ -32,8 +32,8 @@ const (
 	tickInterval = time.Second
 	// showInterval is the minimum interval between two updates of the published moves.
 	showInterval = 100 * time.Millisecond
-	// stuckChecks is how many times the nodes' seqnos are polled before a rebalance
-	// counts as stuck.
+	// stuckChecks is how many times the nodes' seqnos are polled within Limits.Stuck, the time
+	// without progress after which a rebalance counts as stuck.
 	stuckChecks = 3
 )
 
@@ -191,7 +191,8 @@ func (t *Tracker) announceStuck(now time.Time) {
 }
 
 // countItems asks the servers how many documents the new copies need. Nothing waits for the answer.
-// An engine opens every data file to answer, so it isn't asked if the plans have the counts.
+// The query is expensive, because an engine opens every data file to answer it. So it is skipped if
+// the plans of the moves already have the document counts.
 func (t *Tracker) countItems(c *actors.Context, w *bucketWork) {
 	if needs, known := progress.PlannedNeeds(w.plans); known && !w.order.Kind.Balances() {
 		t.machine.Counted(needs)
