@@ -11,8 +11,9 @@ import (
 
 // After a restart, an engine's copies revert to their states on disk: a copy may lack writes, and
 // an outdated copy may be active again. So a command must only reach the incarnation of the bucket
-// that its sender has checked. A repair names that incarnation in its commands. Moves only use
-// incarnations that admit clients, because clients are only admitted by a repair.
+// that its sender has checked; each restart begins a new incarnation. A repair names the
+// incarnation in its commands. A move instead requires that the bucket admits clients. That proves
+// that the incarnation has been checked, because only a repair admits clients.
 
 // connector returns the connection to use for one command. That connection doesn't reconnect.
 type connector func(context.Context) (engineconn.KV, error)
@@ -24,8 +25,9 @@ func (w *worker) repairConnector(t workercmd.Token) connector {
 	}
 }
 
-// moveConnector is the connector for the commands of a move. A move may notice a restart before the
-// rebalancer does, and reports it with the same error.
+// moveConnector is the connector for the commands of a move. A move may notice an engine's restart
+// before the rebalancer does. The connector then returns the same error that the rebalancer would
+// report for the restart.
 func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	node, _, err := w.nodes.main.Pin(ctx)
 	if err != nil {
@@ -38,10 +40,11 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading detects a restart of the engine if a command names no incarnation, because the
-// manager or the engine has no ID for it. A restart breaks the connection. So firstReading
-// remembers the connection on which the copies were first read in this epoch, by storing the
-// channel that is closed when that connection breaks. It is safe for concurrent use.
+// firstReading detects a restart of the engine for commands that name no incarnation of the bucket.
+// A command names none if the manager or the engine has no ID for the incarnation. Since a restart
+// breaks the connection, firstReading remembers the connection on which the copies were first read
+// in this epoch. It stores the channel that is closed when that connection breaks. It is safe for
+// concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }

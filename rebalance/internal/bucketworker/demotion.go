@@ -38,8 +38,8 @@ const (
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the
 // bucket's tree and all streams into the node's engine, because a takeover still in progress could
 // make a copy active again. If the node does not answer within the time in the argument wait,
-// Demote returns, but keeps trying in the background until it is called again, the tree is started,
-// or the manager is gone.
+// Demote returns, but keeps trying in the background until Demote is called again, the bucket's
+// tree is started again, or the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := p.endDemotion(ctx, bucket, node)
 	_, err := p.Stop(ctx, bucket, node)

@@ -57,9 +57,9 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 }
 
 // noteBuilt records a reading of an ephemeral copy that a move has just built. The argument reached
-// is the seqno that the move has waited for. The copy may enter the map, and lose its active,
-// before the next poll. The tracker in snapshots.go then needs an earlier reading to prove how
-// complete the copy is.
+// is the seqno that the move has waited for. Before the next poll, the copy may be added to the
+// map, and its active may be lost. To prove how complete the copy is in that case, the tracker in
+// snapshots.go needs an earlier reading, which this function provides.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()

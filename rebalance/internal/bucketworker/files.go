@@ -18,14 +18,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// downloads copies vbuckets as files. The rules that protect an engine are enforced here, by asking
-// the engine itself, so they also hold for downloads that an earlier manager has left running.
+// The type downloads manages the copying of vbuckets as files. The rules that protect an engine are
+// enforced here, by asking the engine itself, so they also hold for downloads that an earlier
+// manager has left running.
 type downloads struct {
-	// conn is not the worker's main connection: if these commands hang, the move must be able to
-	// continue with DCP.
+	// conn is a separate connection for the commands about files. If those commands hang, the move
+	// can then still continue with DCP on the worker's main connection.
 	conn engineconn.KV
-	// starting is a lock that is held from counting the running downloads until one
-	// more has been started.
+	// The channel starting is a lock. A command takes it before it counts the running downloads,
+	// and holds it until its own download has started.
 	starting chan struct{}
 	// ended is signalled when a download ends, and wakes the command that is waiting to start the
 	// next one.
@@ -126,7 +127,8 @@ func (w *worker) releaseFiles(ctx, fence context.Context, r workercmd.ReleaseFil
 	})
 }
 
-// checkFile returns why the file of an active with these statistics must not be copied.
+// checkFile takes the statistics of an active copy. It returns an error that says why that copy's
+// file must not be copied, or nil if the file may be copied.
 func checkFile(stats map[string]uint64, maxBytes uint64) error {
 	switch {
 	case stats["db_file_size"] > maxBytes:
@@ -168,8 +170,8 @@ func (w *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 	return answer, err
 }
 
-// start starts a download as soon as the engine can accept another one, unless the context waiting
-// ends first.
+// start starts a download as soon as the engine can accept another one, unless the context in the
+// argument waiting ends first.
 func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb uint16, source kv.Endpoint) (started bool, err error) {
 	select {
 	case d.starting <- struct{}{}:

@@ -28,15 +28,18 @@ import (
 //	persisted, prepared seqno    the disk catches up         a bucket is only idle with everything on disk
 //	anything                     a restart of the engine     the connection is new
 //
-// A topology that another program sets is found by a full reading every [rereadInterval].
+// The worker can't notice if another program sets a topology. To catch that case, it takes a full
+// reading every [rereadInterval], even of an idle bucket.
 
 const (
-	// idleAfter is how long a bucket's readings must be unchanged before it counts as idle. A busy
-	// bucket thus never pays for the extra seqno queries.
+	// idleAfter is how long an engine must keep reporting the same state for a bucket's copies
+	// before that bucket counts as idle. Only for an idle bucket does the worker try the cheap list
+	// of seqnos first. For a busy bucket that list would rarely match, and so would just be an
+	// extra query.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
-	// sharedFor is how long health checks may rely on the result of a poll. The checks are
-	// scheduled just after each poll.
+	// sharedFor is how long the health checks may reuse the result of a poll of the copies, instead
+	// of querying the engine themselves. The health checks are scheduled just after each poll.
 	sharedFor = time.Second
 )
 
@@ -45,8 +48,8 @@ const (
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// commands counts the worker's commands that had begun, and that had ended, when the engine was
-	// asked.
+	// The field commands counts the worker's commands that had begun, and that had ended, when the
+	// engine was asked.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo

@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Once an active is lost, nothing shows how far its replicas were behind, and the manager that
-// polled it may be lost too. So a worker in an agent polls the seqnos of the nodes that it
-// replicates from, and reports how recently each replica had all of its active's changes.
+// Once an active is lost, there is no way to find out how far its replicas were behind. The manager
+// has polled that active, but may be lost along with it. So a worker in an agent polls the seqnos
+// of the nodes that it replicates from, and reports how recently each replica had all of its
+// active's changes.
 
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
@@ -154,8 +155,8 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// Until a restarted engine admits clients, the manager still needs the positions from
-		// before the restart.
+		// Don't report the seqnos of a restarted engine until it admits clients. Until then, the
+		// manager still needs the positions that were recorded before the restart.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

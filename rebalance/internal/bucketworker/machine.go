@@ -6,12 +6,13 @@ import (
 )
 
 // machine decides which commands of a worker may run, and when. A command runs only in the prepared
-// epoch. Commands for the same vbucket run in order, others at the same time. The machine has no
-// goroutine, clock or socket.
+// epoch. Commands for the same vbucket run in order, and commands for different vbuckets run
+// concurrently. The machine has no goroutine, clock or socket.
 type machine struct {
 	// prepared is the current epoch, 0 if only reads are allowed.
 	prepared uint64
-	// preparing is the next epoch, which waits for older work to end; 0 if there is none.
+	// The field preparing is the next epoch, which begins once the commands of older epochs have
+	// ended. It is 0 if no epoch is being prepared.
 	preparing uint64
 	// settled means that the replications have accepted the epoch that is being prepared.
 	settled bool
@@ -93,7 +94,8 @@ func (m *machine) handleCommandEnd(id int) []effect {
 	return append(m.start(), m.finishPreparing()...)
 }
 
-// suspend fails commands that have not started and any unfinished preparation.
+// suspend is called when the manager is gone. It makes the commands that have not started fail, and
+// also any unfinished preparation of an epoch.
 func (m *machine) suspend() (effects []effect) {
 	m.suspended = true
 	for _, q := range m.queue.Drop() {

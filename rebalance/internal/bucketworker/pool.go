@@ -72,9 +72,9 @@ func (p *Pool) Worker(bucket, node string) *actors.PID {
 	return p.System.Whereis(workerName(bucket, node))
 }
 
-// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk,
-// without asking the engine. The time is zero unless a poll has confirmed that within the last
-// second, over a connection that is still open.
+// IdleSince returns the time since which the copies of a bucket on a node have been unchanged, with
+// everything on disk. It doesn't query the engine. The result is zero unless a poll has confirmed
+// that state within the last second, over a connection that is still open.
 func (p *Pool) IdleSince(ctx context.Context, bucket, node string) time.Time {
 	since, _ := actors.Call[time.Time](ctx, p.Worker(bucket, node), idleSince{}) // without a worker, nothing is known
 	return since
@@ -155,9 +155,9 @@ const stopTimeout = 10 * time.Second
 // Stop ends a tree if it exists. It returns, by vbucket, the seqno up to which the node may have
 // confirmed durable writes. It closes the connections without sending the node anything.
 //
-// If ctx ends first, Stop fails, but the tree is still stopped in the background. Stopping seals
-// the replications, so that they confirm nothing more, and a tree that kept running after that
-// could never replicate again.
+// If ctx ends first, Stop fails, but the tree is still stopped in the background. The stop can't be
+// abandoned halfway, because it begins by sealing the replications, so that they confirm no more
+// writes. A tree that kept running after that could never replicate again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error
@@ -290,9 +290,9 @@ func (p *Pool) Returned(node string) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Returned(node) })
 }
 
-// Expect tells the metrics which replications a bucket should have according to the given chains. A
-// replication then counts as down even if it was never requested, because its node has been away
-// since the manager started. If chains is nil, no replications are expected.
+// Expect tells the metrics which replications a bucket should have according to the given chains.
+// An expected replication counts as down even if it was never requested. That happens if its node
+// has been away since the manager started. If chains is nil, no replications are expected.
 func (p *Pool) Expect(bucket string, chains vbmap.Map) {
 	producers := Producers(chains)
 	p.each(func(at bucketOnNode, r Replications) {

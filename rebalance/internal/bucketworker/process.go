@@ -109,8 +109,9 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	case idleSince:
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
 	case workercmd.Ahead:
-		// A worker ignores the second command. Starting it early only saves a round trip to a
-		// remote agent, and this worker runs in the same program as its caller.
+		// The message includes the caller's next command, but the worker ignores that part.
+		// Starting the next command early only serves to save a round trip to a remote agent, and
+		// this worker runs in the same program as its caller.
 		return p.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:
 		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))
@@ -173,9 +174,9 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Cancel the persistence waits: one that the node never answers would block all
-				// others. Their callers belong to older epochs, and have either gone or will ask
-				// again.
+				// Cancel the waits for persistence, because a wait that the node never answers
+				// would block all other waits. The callers of these waits belong to older epochs,
+				// and have either gone or will ask again.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})

@@ -159,8 +159,9 @@ func (w *worker) readStates(
 	return copies, status, nil
 }
 
-// confirms reports whether the engine's copies still have the states and seqnos of a reading. If
-// the engine can't list them, the full reading that follows reports any error.
+// confirms reports whether the engine's copies still have the same states and seqnos as in the
+// earlier reading r. If the engine can't list its seqnos, confirms returns false. The caller then
+// takes a full reading, which reports any error.
 func (w *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
 	listed, err := w.seqnos.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
 	return err == nil && slices.Equal(listed[0], r.seqnos.active) && slices.Equal(listed[1], r.seqnos.replica)

@@ -13,8 +13,8 @@ import (
 // seqnoLister sends GET_ALL_VB_SEQNOS, the cheapest query for all copies of a bucket. It is safe
 // for concurrent use.
 type seqnoLister struct {
-	// negotiated is the client on which collections have been enabled. Without them, an engine only
-	// reports the default collection.
+	// negotiated is the client on which collections have been enabled. On a connection without
+	// collections, an engine only reports the seqnos of the default collection.
 	negotiated atomic.Pointer[kv.Client]
 }
 

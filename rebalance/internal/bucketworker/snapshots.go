@@ -37,9 +37,9 @@ import (
 // snapshotReading is a reading of some copies, with the state of their streams.
 type snapshotReading struct {
 	client *kv.Client
-	// resets counts the commands that have finished so far and may have deleted or rolled back a
-	// copy: see [copyResets]. requests counts the stream requests of each vbucket. Both are taken
-	// before the engine is queried.
+	// The field resets counts the commands that have finished so far and may have deleted or rolled
+	// back a copy: see [copyResets]. The field requests counts the stream requests of each vbucket.
+	// Both counts are taken before the engine is queried.
 	resets   uint64
 	requests map[uint16]uint64
 	// live are the vbuckets that had a live stream when the reading began, and no pending request
@@ -54,22 +54,24 @@ type snapshotReading struct {
 // copyResets tracks the resets of one copy: the commands that may delete it or roll it back.
 type copyResets struct {
 	running int
-	// last is the value that the tracker's count of finished resets had just after this copy's
-	// latest reset.
+	// The field last dates this copy's latest reset. The tracker counts the finished resets of all
+	// copies, and last is the value of that count just after the reset.
 	last uint64
 	// failed means that a reset has failed, for example by a timeout. The engine may still carry
 	// that reset out later, unless the copy has had a live stream since.
 	failed bool
 }
 
-// snapshotTracker raises the complete seqnos of replicas to what successive readings prove. It is
-// safe for concurrent use.
+// snapshotTracker works out up to which seqno each replica is complete, by comparing successive
+// readings. That seqno may be higher than a single reading could prove. It is safe for concurrent
+// use.
 type snapshotTracker struct {
 	mu     sync.Mutex
 	ended  uint64
 	resets map[uint16]*copyResets
 	last   *snapshotReading
-	// built has readings of single copies that moves have built, which may be newer than last.
+	// The field built has a reading of each copy that a move has built. Such a reading may be newer
+	// than the one in the field last.
 	built map[uint16]*snapshotReading
 }
 

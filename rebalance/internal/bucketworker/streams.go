@@ -17,13 +17,13 @@ import (
 
 // openStreams executes a [workercmd.OpenStreams], with which a repair ends.
 //
-// A vbucket whose stream has crashed a connection is in quarantine. Its stream is only requested
-// for later, and the command doesn't wait for it. The exception is a vbucket that would be rolled
-// back. Its stream is requested at once, because the refusal makes the janitor compare the copies
-// again.
+// A vbucket whose stream has crashed a connection is in quarantine. Its stream is scheduled to open
+// later, and the command doesn't wait for that stream. The exception is a vbucket whose stream
+// would roll the replica back. That stream is requested at once, because the request is refused,
+// and the refusal makes the janitor compare the copies again.
 //
-// A stream that is allowed to roll a copy back is never put off, since the comparison could be out
-// of date by then.
+// If the command allows its streams to roll copies back, no stream is put off. That permission
+// rests on the janitor's comparison of the copies, which could be out of date later.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)

@@ -34,7 +34,8 @@ const (
 // waits for. So each connection has one wait at a time.
 //
 // The disk may well persist the vbuckets in another order than that of the queue. So the waits that
-// have no connection yet share a poll of the persisted seqnos, and end as soon as it shows theirs.
+// have no connection yet share a poll of the persisted seqnos, and each wait ends as soon as the
+// poll shows that its seqno is persisted.
 type persistenceWaits struct {
 	all  []engineconn.KV
 	free chan engineconn.KV
@@ -76,8 +77,8 @@ func newPersistenceWaits(connections []engineconn.KV) *persistenceWaits {
 }
 
 // wait returns when the node has persisted the vbucket up to seqno, or has given up waiting. A
-// caller that has lost the answer asks again, so identical waits are sent to the node once and
-// share its answer. ctx is the worker's context.
+// caller that has lost the answer asks again, so the same wait may be requested twice. Identical
+// waits are sent to the node only once, and share its answer. ctx is the worker's context.
 func (w *persistenceWaits) wait(ctx context.Context, vb uint16, seqno uint64) error {
 	_, err, _ := w.same.Do(fmt.Sprint(w.resets.Load(), vb, seqno), func() (any, error) { return nil, w.ask(ctx, vb, seqno) })
 	return err
@@ -136,8 +137,8 @@ func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) 
 			return
 		}
 		for interval := queuePollInterval; timing.Sleep(ctx, interval); {
-			// The queue is taken before the reading. For a wait that began later, the reading could
-			// still show an old copy that has been replaced since.
+			// Take the list of queued waits before reading the seqnos. If a wait began after the
+			// seqnos were read, they could be those of an old copy that has been replaced since.
 			queue := w.queue()
 			if len(queue) == 0 {
 				break

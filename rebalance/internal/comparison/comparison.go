@@ -1,7 +1,7 @@
 // Package comparison runs comparisons of a vbucket's copies, stores what they find, and describes
-// it in a report. Package verify explains why it takes several readings to prove a difference, and
-// judges those readings. This package fetches them from the nodes. Package findings decides what
-// may happen to the copies afterwards.
+// it in a report. Package verify explains why the copies must be read several times to prove a
+// difference, and judges the results. This package does the reading on the nodes. Package findings
+// decides what may happen to the copies afterwards.
 package comparison
 
 import (

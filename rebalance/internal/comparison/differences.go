@@ -12,9 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// This file describes how copies differ, and works out which copy is right. That needn't be the
-// active. For example, after a move the active is the copy that was built last, so it may be the
-// one that has expiries which were wrongly shortened.
+// This file describes how copies differ, and works out which copy is right. The right copy needn't
+// be the active. For example, an engine may wrongly shorten expiries while it builds a copy. After
+// a move, the active is the copy that was built last, so it may be the one with the wrong expiries.
 
 // namedDocuments is how many documents are shown in the description of a difference.
 const namedDocuments = 3

@@ -42,12 +42,14 @@ type documentCheck struct {
 	// onlyKeys means that comparisons read streams of keys.
 	onlyKeys bool
 	skew     time.Duration
-	// stuck has the error of each node whose disk has made a reading time out. Its other copies
-	// aren't read, since each would take as long.
+	// The field stuck maps a node to its error, if reading one of that node's copies has timed out
+	// because of the node's disk. The node's other copies are then not read, since each of them
+	// would take just as long to time out.
 	stuck *sync.Map
-	// metSlowDisk is nil unless the caller is willing to try again. It is set to true if a reading
-	// times out because a copy's changes haven't reached the disk, although that disk keeps
-	// persisting other copies. The node is then not added to the field stuck.
+	// metSlowDisk is nil unless the caller is willing to try again. It is set to true if the
+	// attempt to read a copy times out on a disk that is merely slow: that copy's changes haven't
+	// reached the disk, but the disk keeps persisting other copies. The node is then not added to
+	// the field stuck.
 	metSlowDisk *atomic.Bool
 }
 
@@ -75,9 +77,9 @@ func (c documentCheck) examinePatiently(
 	return c.examine(ctx, vb, chain, replicas, before)
 }
 
-// verifyDocuments compares the documents of replicas that have caught up with their actives, and
-// corrects the report, which counts these replicas as equal. chains is from
-// [Comparer.awaitCatchUp].
+// verifyDocuments compares the documents of replicas that have caught up with their actives. The
+// report so far counts all of these replicas as equal, so verifyDocuments corrects it for those
+// that differ. The argument chains is the map that [Comparer.awaitCatchUp] has returned.
 func (c *Comparer) verifyDocuments(
 	ctx context.Context, values bool, chains vbmap.Map, replicas []verify.Verdict, report *cluster.VerifyReport,
 ) error {

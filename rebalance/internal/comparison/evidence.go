@@ -25,7 +25,7 @@ type examination struct {
 	vb    uint16
 	chain vbmap.Chain
 	pairs []comparedPair
-	// before is the finding from before the copies were read.
+	// The field before has the finding that the vbucket had before its copies were read.
 	before findings.Finding
 }
 
@@ -35,8 +35,9 @@ func (e *examination) isUnreadable(node string) bool {
 }
 
 // readsAlone reports whether the active of a chain has to be read even if no replica can be
-// compared with it. That is so if it has no replica, or was found unreadable before. Damage may be
-// the very reason why it has no replica, because none can be built from an unreadable active.
+// compared with it. The active must be read if it has no replica, or if it was found unreadable
+// before. The lack of a replica may itself be a sign of damage, because no replica can be built
+// from an unreadable active.
 func (c documentCheck) readsAlone(chain vbmap.Chain, before findings.Finding) bool {
 	isSuspect := len(chain.Members()) == 1 || before.IsUnreadable(chain.Active())
 	return isSuspect && c.Health.Node(chain.Active()).State == cluster.NodeUp
@@ -99,9 +100,9 @@ func (c documentCheck) examine(
 	return e
 }
 
-// lacking compares the keys of an active and a replica of which exactly one is unreadable. It
-// returns the documents that the unreadable copy lists, but the readable copy lacks. That happens
-// if an old engine has built the readable copy from the unreadable one.
+// lacking compares the keys of an active and a replica, when exactly one of the two copies is
+// unreadable. It returns the documents that the unreadable copy lists, but the readable copy lacks.
+// That happens if an old engine has built the readable copy from the unreadable one.
 //
 // A key that only the readable copy lists proves nothing, and neither does an error, because the
 // damage may affect the keys too.
@@ -183,9 +184,9 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 // ReadCopy reads a copy in full, and records in the findings whether it is readable. It returns nil
 // if the copy is readable.
 //
-// If the copy is unreadable, the vbucket's other copies are read too. ReadCopy then fails with
-// [cluster.ErrCopiesInDoubt] if one of them is good, or may be, and returns nil if there is no
-// better copy. Any other error means that the answer is unknown.
+// If the copy is unreadable, the vbucket's other copies are read too. If one of those other copies
+// is good, or may be good, ReadCopy fails with [cluster.ErrCopiesInDoubt]. If none is better than
+// the unreadable copy, ReadCopy returns nil. Any other error means that the answer is unknown.
 func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
 	isReadable, err := documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map)}.isReadable(ctx, node, vb)
 	if err != nil {

@@ -24,9 +24,10 @@ import (
 // proved. Package verify explains why that is enough.
 
 const (
-	// documentRounds is how many readings must agree on a fault. The first reading only serves to
-	// rule out most of the changes that were in flight, so the second follows without waiting for
-	// the replica. The second and the third reading are the proof, and the replica has to catch up
+	// documentRounds is how many times the copies must be read, with the same fault each time,
+	// before that fault counts as proved. The first round only serves to rule out most of the
+	// changes that were in flight, so the second round follows without waiting for the replica. The
+	// second and third rounds are the proof, and the replica has to catch up with its active
 	// between them.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
@@ -40,7 +41,8 @@ var (
 	errOtherHistory = errors.New("its copy was flushed, rolled back or replaced meanwhile")
 )
 
-// readings is a series of readings of a vbucket's copies, all in the same history.
+// readings is a series of reads of a vbucket's copies, during which no copy may change its history,
+// for example by a rollback.
 type readings struct {
 	documentCheck
 	vb uint16
@@ -132,9 +134,10 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 	return docs, done, nil
 }
 
-// noteStuck checks whether a reading's error means that the node's disk is stuck, or is too slow,
-// and reports that. If the disk is only slow, and the caller will try again, noteStuck sets
-// metSlowDisk. Otherwise it remembers the error, so that the node's other copies aren't read.
+// noteStuck takes the error from reading a copy, and reports whether that error means that the
+// node's disk is stuck or too slow. If the disk is only slow, and the caller will try again,
+// noteStuck sets metSlowDisk. Otherwise it remembers the error, so that the node's other copies
+// aren't read.
 func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
 	if c.metSlowDisk != nil && errors.Is(err, vbstream.ErrNotPersisted) && c.Health.IsPersisting(node) {
 		c.metSlowDisk.Store(true)
@@ -198,9 +201,9 @@ func (c documentCheck) compareKeys(ctx context.Context, r verify.Replica) (verif
 	return c.compare(ctx, r)
 }
 
-// compareAll is like compare, but also notices if one copy skips unreadable documents that the
-// other copy lacks altogether. Their streams of documents are then equal, so it compares their keys
-// too.
+// compareAll is like compare, but catches one more case: an engine skips unreadable documents in
+// one copy, and the other copy lacks those documents altogether. The two streams of documents are
+// equal in that case, so compareAll also compares the copies' keys.
 func (c documentCheck) compareAll(ctx context.Context, r verify.Replica) (verify.Result, error) {
 	result, err := c.compare(ctx, r)
 	maySkip := c.skipsUnreadable(r.Active) || c.skipsUnreadable(r.Node)

@@ -28,14 +28,16 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 // StoredConfig is a bucket's settings as they are stored.
 //
 // An older copy of the store may have earlier settings, or the Directory of an earlier bucket. But
-// an edit that affects the engines also publishes a newer map, so the bucket is held, and its
-// adoption takes the settings from the engines. If that shows a raise of the maximum TTL, the
-// adoption records it in TTLRaised and TTLServers. If all engines have restarted, they have
-// forgotten both the map and the settings, and get the older ones.
+// an edit that affects the engines also publishes a newer map. With the older store, the bucket is
+// therefore held until an operator adopts it, and the adoption takes the settings from the engines.
+// If the engines' settings show that the maximum TTL was raised, the adoption records that in
+// TTLRaised and TTLServers. However, if all engines have restarted, they have forgotten both the
+// newer map and the newer settings, and are given the older settings.
 //
-// TTLHistory is corrected by [Configs.DoubtTTLHistory]. An old TTLRaising only makes the next edit
-// check all servers, and an old TakenOver lets a request to create the bucket change its settings.
-// Without a later Deleted, a new bucket may get the directory of a deleted one, and with it that
+// In such an older copy of the store, TTLHistory is corrected by [Configs.DoubtTTLHistory]. An
+// outdated TTLRaising only makes the next edit check all servers. An outdated TakenOver lets a
+// request to create the bucket change the bucket's settings. If the older store lacks the Deleted
+// of a later deletion, a new bucket may get the directory of the deleted bucket, and with it that
 // bucket's empty collections.
 type StoredConfig struct {
 	cluster.BucketConfig
@@ -45,7 +47,8 @@ type StoredConfig struct {
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
 	// TTLRaised is when the maximum TTL of the bucket or of a collection was last raised.
-	// TTLRaising means that not all servers have confirmed the last raise of the bucket's.
+	// TTLRaising means that not all servers have confirmed the last raise of the bucket's own
+	// maximum TTL.
 	TTLRaised  time.Time `json:",omitzero"`
 	TTLRaising bool      `json:",omitempty"`
 	// TTLServers are the nodes that were servers during that raise, or have joined since.
@@ -54,8 +57,8 @@ type StoredConfig struct {
 	TTLHistory maxttl.History `json:",omitzero"`
 	// TombstoneEdit is as in [publish.Settings].
 	TombstoneEdit time.Time `json:",omitzero"`
-	// Deleted is set if no bucket has this name now: it is the UUID of the last one that did. In
-	// that case the other fields are empty.
+	// Deleted is set if no bucket has this name now. It is the UUID of the last bucket that had the
+	// name. In that case the other fields are empty.
 	Deleted string `json:",omitempty"`
 }
 

@@ -42,7 +42,8 @@ type Creator struct {
 	log       *slog.Logger
 	// bucketLocks has the locks for creating, changing or deleting a whole bucket on a node.
 	bucketLocks *enginecmd.KeyedLock
-	// missedQuotas has a key for each bucketOn that has missed an edit of the quota.
+	// missedQuotas is a set of [bucketOn] keys. It has a key for each bucket on a node that has
+	// missed an edit of the bucket's quota.
 	missedQuotas sync.Map
 	// deleted is called when a bucket has been removed from the store.
 	deleted func(bucket string)
@@ -55,8 +56,9 @@ func (c *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluste
 	return err
 }
 
-// UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes in made, so
-// that the next attempt does not find it. A bucket that is in the store is kept.
+// UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes that the
+// argument made lists, so that the next attempt does not find it. A bucket that is in the store is
+// kept.
 func (c *Creator) UndoCreate(ctx context.Context, made []string, bucket string) {
 	if _, err := c.buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
@@ -176,10 +178,11 @@ func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 	})
 }
 
-// oneWarmUpTaskPerShard comes before the other parameters for CREATE_BUCKET. By default, an 8.0
-// engine with fewer reader threads than shards loads several shards in one task, and stops that
-// task at the first shard without vbuckets. The documents of the skipped shards are on disk, but
-// clients are told that they don't exist.
+// oneWarmUpTaskPerShard is a parameter for CREATE_BUCKET that makes the engine load each shard in a
+// task of its own. It comes before the other parameters. By default, an 8.0 engine with fewer
+// reader threads than shards loads several shards in one task, and stops that task at the first
+// shard without vbuckets. The documents of the skipped shards are on disk, but clients are told
+// that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
 // refuseFutureCAS makes engines from 8.0 on refuse a write whose CAS is more than 65 minutes ahead,
@@ -216,11 +219,12 @@ func withDirectory(err error, config cluster.BucketConfig) error {
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
 // from 8.0 on don't store the list on disk, and older engines ignore the parameter.
 //
-// A node that isn't a server of the bucket gets the list when it joins. Until then it may have old
-// active copies, which would record the new collections and so diverge. A server that has missed a
-// change of the collections also gets the list later. Another program may have created a collection
-// directly on that engine, and the stored list would drop it. For the same reason, no node gets the
-// list while the bucket is held.
+// The parameter is left out in three cases. First, a node that isn't a server of the bucket only
+// gets the list when it joins. Until then it may have old active copies, which would record the new
+// collections and so diverge. Second, a server that has missed a change of the collections gets the
+// list later, because another program may have created a collection directly on that engine, and
+// the stored list would drop that collection. Third, no node gets the list while the bucket is
+// held, because the stored list may then lack collections too.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	name := c.members.OwnName(node)
@@ -238,10 +242,11 @@ func (c *Creator) collections(ctx context.Context, bucket, node string) (string,
 // vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
-	// By default, engines refuse durable writes with three replicas, and that can't be changed
-	// later. Engines from 7.6 on also send ten NOOPs a second over every replication, which would
-	// be half of the manager's load on an idle cluster. Values that may contain a user's semicolon
-	// come last, because 8.0 engines end the value there.
+	// Two of the engines' defaults have to be overridden. By default, engines refuse durable writes
+	// with three replicas, and that limit can't be changed once the bucket exists. And engines from
+	// 7.6 on send ten NOOPs a second over every replication, which would be half of the manager's
+	// load on an idle cluster. Values that may contain a user's semicolon come last, because 8.0
+	// engines end a value at the semicolon.
 	return settings.EngineParameters(b) + purgeInterval(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
 		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
 		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
@@ -309,9 +314,10 @@ func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	return taken
 }
 
-// checkPublisher refuses an existing bucket whose map has a different UUID. Such a map was
-// published by a manager that assigns no identities to engines, or by the node itself. A bucket
-// left by our own earlier attempt has no map.
+// checkPublisher refuses a bucket that already exists on the node, if the UUID in its map differs
+// from that of the bucket in the store. Such a map was published by the node itself, or by another
+// manager that assigns no identities to engines. A bucket that our own earlier attempt has left
+// behind passes the check, because it has no map.
 func (c *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
 	uuid := published.UUID
 	if uuid == "" {

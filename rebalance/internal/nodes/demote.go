@@ -45,7 +45,8 @@ type Demoter struct {
 // depend on the answer.
 const demoteTimeout = 2 * time.Second
 
-// Demote sets a node's active copies to dead, in those vbuckets for which lost returns true.
+// Demote sets a node's active copies to dead, in those vbuckets for which the function in the
+// argument lost returns true.
 func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb uint16) bool) error {
 	return d.DemoteWithin(ctx, demoteTimeout, bucket, node, lost)
 }
@@ -60,8 +61,9 @@ func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucke
 	if err != nil {
 		return err
 	}
-	// A remote agent would also end the replications into the node, which a partly failed-over node
-	// still needs.
+	// Only use the remote agent if the node is in none of the bucket's chains. The agent's demotion
+	// also ends the replications into the node, and a node that was only partly failed over still
+	// needs those replications.
 	if _, remote := d.members.AgentOf(node); remote && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteByAgent(ctx, timeout, doc, node, lost)
 	}
@@ -117,8 +119,8 @@ const quiesceInterval = 10 * time.Millisecond
 
 // Quiesce stops writes on a node that is about to be failed over, and polls its copies until the
 // function enough returns true or the timeout expires. A node that admits no clients, because it
-// was restarted, is left unchanged. Pass the result to [Demoter.Admit]; it is nil unless writes
-// were stopped.
+// was restarted, is left unchanged. The result is nil unless writes were stopped. Pass it to
+// [Demoter.Admit] to allow writes again.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
@@ -183,9 +185,9 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 	return nil
 }
 
-// DemoteFailedOver demotes the failed-over members in all buckets: the unresponsive ones if silent
-// is set, otherwise the rest. It skips engines that are not running, because they admit no clients
-// when they start.
+// DemoteFailedOver demotes failed-over members in all buckets. If the argument silent is set, it
+// handles the members that are unresponsive; otherwise it handles the other members. It skips
+// engines that are not running, because an engine admits no clients when it starts.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {
 		nodeHealth := d.health.Node(node)
@@ -200,8 +202,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		// Skip the nodes that the bucket has waited for: the janitor and the moves take care of
-		// their copies.
+		// Skip the nodes that the bucket is waiting for, usually because their failover has skipped
+		// this bucket. The janitor and the moves take care of their copies.
 		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()

@@ -30,8 +30,9 @@ func (r Running) hasKindOf(config cluster.BucketConfig) bool {
 	return r.storage.kind == "" || r.storage.kind == storageOf(config).kind
 }
 
-// KeepSettings completes asked, the settings of a new bucket, with the settings of any nodes on
-// which the bucket already exists.
+// KeepSettings takes the requested settings of a new bucket, in the argument asked. If the bucket
+// already exists on any of the nodes, KeepSettings completes the requested settings with the
+// settings that the bucket has there.
 func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
 		engine, err := RunningOn(ctx, c.send, c.limits.Query, node, asked.Name)
@@ -72,8 +73,9 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	running := c.reported.on(bucket, doc.Servers)
-	// Store the kind and the other settings in separate steps. A standby with an older release can
-	// prevent the second step, but mustn't prevent the first.
+	// Store the bucket's kind first, and the other settings in a second step. A standby with an
+	// older release can prevent the other settings from being stored, but that mustn't prevent the
+	// kind from being stored.
 	steps := []func(cluster.BucketConfig) cluster.BucketConfig{
 		func(b cluster.BucketConfig) cluster.BucketConfig { return learnKind(running, len(doc.Servers), b) },
 		func(b cluster.BucketConfig) cluster.BucketConfig {
@@ -108,9 +110,9 @@ func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []stri
 	return settings.CheckChoice(before, after, ReportsOf(c.reported.on(after.Name, servers), after))
 }
 
-// Correct applies the stored settings to a node, except for the quota. edited contains the settings
-// that have just been changed. Like [Creator.WithConfig], it reads the store while it holds the
-// bucket's lock for the node.
+// Correct applies the stored settings to a node, except for the quota. The argument edited contains
+// the settings that have just been changed. Like [Creator.WithConfig], it reads the store while it
+// holds the bucket's lock for the node.
 func (c *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()

@@ -35,8 +35,10 @@ const identityKey = "identity"
 
 // knownIdentity is a cluster's identity as it is stored.
 //
-// An older copy may predate an adoption, which has changed the UUID. The engines and agents then
-// count as another cluster's, and are left alone until the next adoption takes them over.
+// An adoption, in which the manager takes over running engines, gives the cluster a new UUID. If
+// the store is restored from a copy that predates an adoption, it has the old UUID, while the
+// engines and agents have the new one. The manager then treats them as belonging to another
+// cluster, and leaves them alone until the next adoption takes them over.
 type knownIdentity struct {
 	cluster.ClusterIdentity
 	// Former are the UUIDs of clusters whose engines were taken over by an adoption, and
@@ -67,8 +69,9 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// leaving maps a node to the cluster that its remote agent may leave in order to join ours. An
-	// entry is kept until the adoption is complete.
+	// The field leaving is used during an adoption. It maps a node to the other cluster that the
+	// node's remote agent belongs to, and is allowed to leave in order to join ours. An entry is
+	// kept until the adoption is complete.
 	leaving map[string]string
 }
 
@@ -90,9 +93,10 @@ func (e *Engines) Forget(name string) {
 	e.hangUp(name)
 }
 
-// Readdress calls save, which changes the addresses of nodes, and then forgets their old engines.
-// Their lists of nodes can't be edited meanwhile: otherwise an identity that was read at an old
-// address could be written at the new one, and two engines would share it.
+// Readdress calls the function save, which changes the addresses of the given nodes, and then
+// forgets the engines at the old addresses. Meanwhile it blocks all edits of those engines' node
+// lists, in which their identities are stored. Otherwise an identity that was read at an old
+// address could be written at the new address, and two engines would share that identity.
 func (e *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
 	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
 		unlock, err := e.listLocks.Take(ctx, publish.NodeList, node)
@@ -145,9 +149,9 @@ func (e *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []clus
 	return slices.DeleteFunc(slices.Clone(nodes), func(node cluster.Node) bool { return !given[node.Name] })
 }
 
-// Identify asks one engine for its identity, and records the answer for [Engines.problem]. given
-// means that the engine had no identity, and was assigned one. Identify returns an error if the
-// engine did not answer.
+// Identify asks one engine for its identity, and records the answer for [Engines.problem]. The
+// result named given is true if the engine had no identity, and was assigned one. Identify returns
+// an error if the engine did not answer.
 func (e *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
 	return e.identify(ctx, node, false)
 }
@@ -168,7 +172,8 @@ func (e *Engines) RefuseForeign(ctx context.Context, node string) error {
 	})
 }
 
-// identify is Identify, but with claim it also takes over an engine from another cluster.
+// identify is like [Engines.Identify]. But if the argument claim is set, it also takes over an
+// engine that belongs to another cluster.
 func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	err = e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
 		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: list.IsPublished(), standalone: list.Standalone}
@@ -306,7 +311,8 @@ func (e *Engines) Load(ctx context.Context) error {
 }
 
 // RefuseCouchbaseServer returns an error if Couchbase Server manages any of the nodes that answer.
-// Unlike our own managers, it wouldn't give way to [Engines.Claim]. Nothing is changed.
+// Unlike our own managers, Couchbase Server would keep using the engines after [Engines.Claim] has
+// taken them over. Nothing is changed.
 func (e *Engines) RefuseCouchbaseServer(ctx context.Context, nodes []string) error {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
@@ -396,8 +402,8 @@ func (e *Engines) Former(node string) (clusters []string) {
 }
 
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If
-// the engine does not answer, that is checked later. The function also is an additional check,
-// called for a node that passes these.
+// the engine does not answer, the node is accepted, and these checks are made later. The argument
+// named also is a further check, which is only called for a node that has passed the others.
 func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
 	members := slices.Concat(e.members.ByMembership())
 	for _, known := range members {
@@ -416,7 +422,8 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// A manager that has lost its store needs all nodes of the old cluster as members before it
+		// Accept another cluster's engine if one of our members belongs to that same cluster. A
+		// manager that has lost its store needs all nodes of the old cluster as members before it
 		// can adopt a bucket. Until the adoption, those nodes are left unchanged.
 		if !seen.Taken.CouchbaseServer && slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
@@ -452,8 +459,8 @@ func RandomHex(bytes int) string {
 // NewUUID returns a random UUID for a bucket, a cluster or an engine.
 func NewUUID() string { return RandomHex(16) }
 
-// CheckOwner refuses a store that shares neither its name nor any node with a configuration. It
-// changes nothing.
+// CheckOwner refuses a store that seems to belong to another cluster: the store and the
+// configuration have different cluster names, and have no node in common. It changes nothing.
 //
 // Many clusters have a node "n0", so nodes are compared by their addresses.
 func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {

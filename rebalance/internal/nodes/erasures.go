@@ -82,8 +82,9 @@ func (c *Creator) sweep(ctx context.Context) error {
 	return c.members.ForgetBackups(ctx, docs)
 }
 
-// ResumeErasures loads the erasures that an earlier manager has not completed, and removes the
-// buckets that it was deleting from the store. The janitor erases the copies on the nodes.
+// ResumeErasures loads the erasures that an earlier manager has not completed. If that manager was
+// deleting buckets, ResumeErasures also removes those buckets from the store. The janitor erases
+// the copies on the nodes.
 func (n *Nodes) ResumeErasures(ctx context.Context) error {
 	if err := n.Eraser.Load(ctx); err != nil {
 		return err
@@ -108,10 +109,11 @@ func logResumed(log *slog.Logger, erasure store.Erasure) {
 
 // If the store may be an older copy, a pending erasure may have been completed since, and repeating
 // it would delete new documents. But if the store is current, dropping the erasure would bring the
-// old documents back. The witnesses tell these cases apart. They are the bucket's servers that have
-// no pending erasure. Each node that completes an erasure gives the map a new revision, so the
-// erasure is still due if every witness has a map, and none of these maps is newer than the store.
-// In any other case the erasure is dropped, which deletes nothing.
+// old documents back. To tell these cases apart, the manager asks the witnesses: the bucket's
+// servers that have no pending erasure. Whenever a node completes an erasure, the bucket's map gets
+// a new revision. So the erasure is still due if every witness has a map, and none of these maps is
+// newer than the store's. In any other case the pending erasure is cancelled, and no documents are
+// deleted.
 
 // errErasureInDoubt keeps an erasure pending until [Staleness.CheckErasures] has succeeded.
 var errErasureInDoubt = errors.New("the bucket's other nodes have not yet confirmed that the store is current")
@@ -127,9 +129,9 @@ func (n *Nodes) mayErase(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// DoubtErasures suspends the erasures of an unconfirmed bucket until all nodes have answered. If
-// there is no witness, it drops the erasures at once. It must be called before
-// [Nodes.ResumeErasures].
+// DoubtErasures is for a bucket whose stored map the nodes haven't confirmed yet. It suspends the
+// bucket's pending erasures until all nodes have answered. If the bucket has no witness, it cancels
+// the erasures at once. It must be called before [Nodes.ResumeErasures].
 func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil || len(pending) == 0 {
@@ -143,7 +145,8 @@ func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 }
 
 // CheckErasures drops a bucket's erasures unless the witnesses show that they are still due. The
-// nodes in without are not asked. If another witness doesn't answer, it fails and drops nothing.
+// nodes in the argument named without are not asked. If another witness doesn't answer, it fails
+// and drops nothing.
 func (s *Staleness) CheckErasures(ctx context.Context, bucket string, without []string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil {

@@ -30,7 +30,7 @@ type Purpose struct {
 	twoNames bool
 	// store says how sure we must be that the store is up to date.
 	store storeRule
-	// left says what to do about copies that are left over from a flush or a deletion.
+	// The field left says what to do about copies that are left over from a flush or a deletion.
 	left leftRule
 	// stranger means that the node must not have served another bucket with the same name while it
 	// was away.
@@ -48,8 +48,8 @@ var (
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust changes the point at which a cache frees memory. That may delete documents, so it
-	// needs the same checks as Erase.
+	// Adjust changes the memory usage at which a cache begins to free memory. That change may
+	// delete documents, so it needs the same checks as Erase.
 	Adjust = Erase
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
@@ -128,9 +128,10 @@ const (
 type nodeFacts struct {
 	// down is why the node can't be expected to answer.
 	down error
-	// engine is why the KV engine is not exclusively ours. store is why the store can't be trusted.
-	// left is the flush or deletion that the node has yet to carry out. stranger identifies another
-	// bucket of the same name that the node has served.
+	// The field engine says why the KV engine is not exclusively ours. The field store says why the
+	// store can't be trusted. The field left has the flush or deletion that the node has yet to
+	// carry out. The field stranger identifies another bucket of the same name that the node has
+	// served.
 	engine, store, left, stranger fact
 }
 
@@ -192,8 +193,8 @@ func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	return decided, facts.stranger.err
 }
 
-// isForeign reports whether an engine is known to belong to another cluster, or also to another
-// member unless twoNames allows that.
+// isForeign reports whether an engine is known to belong to another cluster. Unless the argument
+// twoNames is set, an engine also counts as foreign if two members lead to it.
 func isForeign(err error, twoNames bool) bool {
 	var taken *cluster.NodeTakenError
 	var names *cluster.TwoNamesError

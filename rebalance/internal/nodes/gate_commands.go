@@ -37,8 +37,8 @@ func purposeOfChange(command any) Purpose {
 		}
 
 	// Prepare fences out an older operation, and Shut keeps clients out of a node before a
-	// failover. Admit only undoes a Shut of our own, which would otherwise last as long as the
-	// hold.
+	// failover. Admit only undoes a Shut that this manager has sent. If Admit were refused, clients
+	// would stay shut out for as long as the bucket is held.
 	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
 		return whileHeld
 

@@ -63,7 +63,8 @@ func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 	}
 }
 
-// sendUnlessHeld is the only way to an engine. It refuses to change a bucket that is held.
+// sendUnlessHeld is the function through which every command to an engine passes. It refuses to
+// change a bucket that is held.
 func (g *Guard) sendUnlessHeld(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 	if o.Changes && bucket != "" {
 		if err := g.passChange(ctx, bucket, o.Command); err != nil {
@@ -87,8 +88,9 @@ func (g *Guard) passToWorker(ctx context.Context, bucket, node string, c workerc
 	return g.passChange(ctx, bucket, c)
 }
 
-// Hold returns the reason if a bucket is known to be held, and its workers must therefore not get
-// the command. It doesn't block, so a process may call it.
+// Hold returns an error if the command must not be sent to a bucket's workers because the bucket is
+// known to be held. The error is the reason for the hold. It doesn't block, so a process may call
+// it.
 func (g *Guard) Hold(bucket string, c workercmd.Command) error {
 	if workercmd.SpecOf(c).Read {
 		return nil

@@ -102,8 +102,8 @@ func keepSettings(running map[string]Running, asked cluster.BucketConfig) (clust
 	return settings.TakeOver(config, ReportsOf(running, config))
 }
 
-// CheckAgents refuses an ephemeral bucket while an agent is so old that it would mistake the copies
-// for persistent ones on a stalled disk.
+// CheckAgents refuses an ephemeral bucket while any agent is too old to know that kind of bucket.
+// Such an agent would mistake the bucket's copies for persistent copies whose disk has stalled.
 func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 	if config.Kind != cluster.Ephemeral {
 		return nil
@@ -118,9 +118,10 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// learnKind fills in the kind and back end of a bucket that an older release took over from the
-// engines. All servers must report the same values: a server that has restarted since then runs a
-// persistent bucket, and would lose its files.
+// learnKind is for a bucket that an older release took over without storing its kind and back end.
+// It fills those in from the engines' reports, but only if all servers report the same values. A
+// server that has restarted since the takeover runs the bucket as a persistent one, and would lose
+// its files if another kind were stored.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

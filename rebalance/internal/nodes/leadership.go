@@ -20,8 +20,8 @@ import (
 // Without remote agents, terms have no effect and none is taken.
 type Leadership struct {
 	Buckets *store.Buckets
-	// Manager is a new ID for each start, because managers on two copies of a store
-	// have the same term.
+	// Manager is an ID that is new for each start of a manager. The term alone can't tell managers
+	// apart, because managers that run on two copies of a store have the same term.
 	Manager string
 	// Volatile means that the store is lost when the manager exits.
 	Volatile bool
@@ -44,8 +44,8 @@ type Leadership struct {
 	Log           *slog.Logger
 }
 
-// errVolatileStore refuses remote agents without a persistent store, because no later manager could
-// command them.
+// errVolatileStore is the error for using remote agents without a persistent store. The term would
+// be lost with the store, so no later manager could command those agents.
 var errVolatileStore = errors.New("rebalance: nodes with agents need a Config.Store")
 
 // Take acquires the next term, unless this manager already has a term.
@@ -117,8 +117,8 @@ func (l *Leadership) Lost(to *cluster.ReplacedError) {
 	}
 }
 
-// storeReplaced records that this manager was replaced. Otherwise it would lead again after a
-// restart, with a later term but an old store.
+// storeReplaced records that this manager was replaced. Without that record, the manager would lead
+// again after a restart: it would take a later term, although its store is out of date.
 func (l *Leadership) storeReplaced(term wire.Term, to *cluster.ReplacedError) {
 	ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 	defer cancel()

@@ -169,10 +169,11 @@ func (n *NeededNodes) Full(name string) bool {
 }
 
 // FullTimeout returns how long a full node may go without persisting anything. The timeout is
-// longer if the node has unpersisted data and its disk reports no errors: such a node is only
-// slowing its producers down, and engines report seqnos only after each batch, which may be half of
-// the quota. The timeout is still shorter than that of the moves, whose error would not name the
-// cause.
+// longer if the node has unpersisted data and its disk reports no errors. Such a node is only
+// slowing its producers down. It may show no progress for a long time, because engines only report
+// new persisted seqnos after each batch, and a batch may be half of the quota. Even the longer
+// timeout is shorter than the moves' own timeouts, because a move's error would not say that the
+// node is full.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
@@ -190,9 +191,9 @@ type FullNode struct {
 }
 
 // StuckFor returns the time since a move to the node last ended or the node last persisted
-// anything. receiving lists the vbuckets that the node is receiving, and copies is nil if the node
-// has not answered. Data that is not on disk does not count as progress: it uses memory that the
-// node can't free.
+// anything. The argument receiving lists the vbuckets that are being moved to the node. The
+// argument copies is nil if the node has not answered. Data that is not on disk does not count as
+// progress: it uses memory that the node can't free.
 func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy, now time.Time) time.Duration {
 	if copies != nil {
 		f.persisted, f.unpersisted = 0, false

@@ -58,8 +58,9 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// Only a bucket on the node could show that its disk has room again, so the warning is
-			// dropped when the node is added back.
+			// Only report the full disk while the node is failed over. Without an agent's
+			// measurement, only a bucket on the node could show that the disk has room again, so
+			// the warning has to end when the node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured the disk since; "+

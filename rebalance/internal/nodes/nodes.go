@@ -86,8 +86,8 @@ type Nodes struct {
 	Durable   DurableReplicas
 	Reported  Reported
 
-	// send only checks that a bucket isn't held, so other packages only get it from
-	// [Guard.SendFor].
+	// The function send makes no check except that the bucket isn't held. So it isn't exported:
+	// other packages get it from [Guard.SendFor], which adds the checks for their purpose.
 	send enginecmd.Send
 }
 

@@ -19,8 +19,9 @@ import (
 const neverPurge = "-1"
 
 // changeParameter sets a parameter on an engine. The argument stats has the engine's current
-// configuration. If the purge age changes from -1, the purger is restarted first. In the other
-// order, a failure in between would leave no sign that the purger still has to be restarted.
+// configuration. If the purge age changes from -1, the purger is restarted first. If the age were
+// set first, and the restart then failed, there would be no sign left that the purger still has to
+// be restarted.
 func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settings.Stats, key, value string) error {
 	if key == settings.PurgeAgeKey && stats["ep_"+key] == neverPurge {
 		if err := c.restartPurger(ctx, at, stats["ep_"+settings.PurgeIntervalKey]); err != nil {

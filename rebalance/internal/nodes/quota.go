@@ -95,9 +95,10 @@ func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired 
 	return current, desired, err
 }
 
-// fitsQuota reports whether a node's data fits into a lower quota. The data of a cache only fits if
-// the cache wouldn't have to evict documents. But a cache also counts as fitting if it is already
-// shrinking to that quota, or if package cache has only raised its quota for a moment.
+// fitsQuota reports whether a node's data fits into a lower quota. For a cache, the data only fits
+// if the lower quota wouldn't make the cache evict documents. There are two exceptions, in which a
+// cache counts as fitting anyway: the cache is already shrinking to that quota, or package cache
+// has only raised the cache's quota temporarily.
 func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 	const highWatermark = 85
 	switch {

@@ -9,13 +9,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// HasLowerTTL reports whether the engine lets documents expire earlier than wanted does.
+// HasLowerTTL reports whether the engine lets documents expire earlier than the settings in the
+// argument wanted would.
 func (r Running) HasLowerTTL(wanted cluster.BucketSettings) bool {
 	return settings.LowersMaxTTL(wanted, settings.Learn(cluster.BucketConfig{}, settings.Reports{"": r.stats}).BucketSettings)
 }
 
-// MissedTTLRaise returns those of nodes that have been away since before the last raise of a
-// maximum TTL.
+// MissedTTLRaise returns which of the given nodes have missed the last raise of a maximum TTL: they
+// weren't servers of the bucket during that raise, and haven't joined since.
 func (s StoredConfig) MissedTTLRaise(nodes []string) []string {
 	if s.TTLRaised.IsZero() {
 		return nil

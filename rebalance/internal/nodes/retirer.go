@@ -136,8 +136,9 @@ func unfinished[T comparable](list, tried []T, errs []error) []T {
 	})
 }
 
-// dismiss makes an agent demote the engine that its node has left behind, if any, and stop
-// replicating. It returns nil once the agent is no longer needed.
+// dismiss tells a former agent to stop replicating. If the agent's node has also left an engine
+// behind, the agent demotes that engine's copies too. It returns nil once the agent is no longer
+// needed.
 func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := r.listens(ctx, former.Agent); !runs {
 		return err
@@ -179,9 +180,9 @@ func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 }
 
 // When a node changes its address, the old address is often unresponsive. That doesn't prove that
-// the old engine has stopped, so two things limit the harm that the old engine can do. Its replicas
-// stop confirming its writes before the new engine admits clients. And if it is ever reached, its
-// copies are set to dead.
+// the old engine has stopped, so two things limit the harm that the old engine can do. First, the
+// old engine's replicas stop confirming its writes before the new engine admits clients. Second, if
+// the old engine is ever reached, its copies are set to dead.
 
 // demoteAt demotes a former engine over a connection from the manager. It returns nil once no
 // engine at that address needs to be demoted.
@@ -218,7 +219,8 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed
 	docs, err := r.buckets.List(ctx)
 	for _, doc := range docs {
-		// This also identifies the member's engine, which both addresses may lead to.
+		// This check also identifies the engine at the member's current address. The former address
+		// may lead to that same engine, which must then not be demoted.
 		if err := r.guard.Pass(ctx, demote, doc.Name, member.Name); err != nil {
 			return err
 		}

@@ -70,9 +70,9 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	return running, err
 }
 
-// Reported tracks the settings with which connected engines run their buckets. A restarted engine
-// gets the stored settings instead, and finds none of its documents if those settings name another
-// directory or back end.
+// Reported tracks the settings with which connected engines run their buckets. Differences from the
+// stored settings matter, because an engine gets the stored settings when it restarts. If those
+// name another directory or back end, the engine then finds none of its documents.
 type Reported struct {
 	mu    sync.Mutex
 	known map[bucketOn]*report

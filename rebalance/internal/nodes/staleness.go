@@ -49,11 +49,11 @@ type Staleness struct {
 	mu    sync.Mutex
 	known map[string]*bucketStaleness
 
-	// ours has a bucketOn for each node that was checked for another bucket with the same name, and
-	// has stayed connected since.
+	// The field ours is a set of [bucketOn] keys. A key means that the node was checked for having
+	// served another bucket with the same name, and has stayed connected since that check.
 	ours sync.Map
-	// opened has a bucketOn for each bucket that was created only to inspect its copies, if that
-	// inspection was interrupted.
+	// The field opened is a set of [bucketOn] keys. A key means that the bucket was created on the
+	// node only to inspect its copies, and that the inspection was interrupted.
 	opened sync.Map
 	// doubted has the names of the buckets whose erasures wait for [Staleness.CheckErasures].
 	doubted sync.Map
@@ -86,8 +86,9 @@ func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint
 	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns why a bucket must not be changed, according to the cached answers. getsMap means
-// that node is about to be sent our map, in which case it must have reported its own map first.
+// fact returns why a bucket must not be changed, according to the cached answers. The argument
+// getsMap means that the given node is about to be sent our map. In that case, the node must have
+// reported its own map first.
 func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,8 +107,9 @@ func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	return s.fact(bucket, "", false).err
 }
 
-// ErrNotCompared holds a bucket until the janitor has compared the copies, because no node has a
-// map. If an outdated map were published before that, it would count as the newest.
+// ErrNotCompared is the reason for holding a bucket if no node has a map that could confirm the
+// store. The hold lasts until the janitor has compared the copies with the store. If an outdated
+// map were published before that comparison, it would count as the newest map.
 var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
 	"and the manager has not yet checked its stored map against the nodes' active vbuckets")
 
@@ -176,9 +178,10 @@ func (s *Staleness) Confirm(ctx context.Context, bucket string) error {
 	return s.buckets.Confirm(ctx, bucket)
 }
 
-// snapshot returns a copy of what is known about a bucket, without the last verdict. If that
-// verdict was that a node has newer state, it is returned as the second result, and that node must
-// be asked again.
+// snapshot returns a copy of what is known about a bucket, without the last verdict. If the last
+// verdict was that some node has newer state than the store, snapshot returns that verdict as its
+// second result. The copy then counts that node as not having answered, so that the node is asked
+// again.
 func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -70,10 +70,11 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 	}
 }
 
-// isStillOlder reports whether an earlier verdict holds whatever the node says now. A node that has
-// shown a newer map forgets it in a restart, and the store's revision may pass it through unrelated
-// writes. Neither brings the store up to date. Only an adoption does, which starts a new
-// generation.
+// isStillOlder reports whether an earlier verdict, that the store is older than a node's map, still
+// holds regardless of what that node reports now. The evidence can disappear in two ways: the node
+// forgets its newer map in a restart, or unrelated writes raise the store's revision above that of
+// the map. Neither brings the store up to date. Only an adoption does that, and an adoption starts
+// a new generation of the store.
 func (m storedMap) isStillOlder(verdict *cluster.StoreOlderError) bool {
 	hadNewerMap := verdict.Published != store.Version{}
 	wasAdopted := !m.restored && m.generation > verdict.Stored.Generation
@@ -120,9 +121,9 @@ func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers ma
 	return e
 }
 
-// strayActive returns an error if a vbucket is active on a node outside both its current and its
-// target chain, instead of where it should be. active has the high seqnos of each node's active
-// copies.
+// strayActive returns an error if a vbucket isn't active on the node that the stored map names, but
+// is active on a node that is in neither its current chain nor its target chain. The argument
+// active has the high seqnos of each node's active copies.
 func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error {
 	for i, chain := range doc.Map {
 		vb := uint16(i)

@@ -72,7 +72,7 @@ type watcher struct {
 	publisher *publish.Publisher
 	// maintenance keeps lost buckets from being recreated while a maintenance window is open.
 	maintenance *catalog.MaintenanceWindow
-	// back cancels the backoff of all attempts to reach a node.
+	// The function back cancels the backoff of all attempts to reach a node.
 	back     func(node string)
 	returned *actors.Bus[NodeReturned]
 
@@ -327,8 +327,9 @@ func (w *nodeWatch) setQuota(ctx context.Context) error {
 	return w.creator.RestoreQuota(ctx, w.bucket, w.node)
 }
 
-// compareSettings records the settings with which the node runs the bucket. It stores those that
-// the store lacks, and corrects the others.
+// compareSettings records the settings with which the node runs the bucket. If the store lacks a
+// setting, compareSettings stores the node's value. If the store has a different value, it corrects
+// the setting on the node.
 func (w *nodeWatch) compareSettings(ctx context.Context) (learnErr, correctErr error) {
 	engine, err := RunningOn(ctx, w.send, w.limits.Query, w.node, w.bucket)
 	if err != nil {

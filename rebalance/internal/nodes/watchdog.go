@@ -28,8 +28,9 @@ const (
 	// idleTimeout is how long a leader may do nothing before it steps down.
 	idleTimeout = 10 * time.Second
 	// firstContactTimeout replaces idleTimeout for a leader that has never reached an agent, and
-	// knows of no fault of its own. The agents may all be down, and then leadership should not keep
-	// passing from one manager to the next.
+	// knows of no fault of its own. In that case the agents may all be down, so that no standby
+	// could reach them either. The longer timeout keeps the leadership from passing quickly from
+	// one manager to the next.
 	firstContactTimeout = time.Minute
 	// StepDownTimeout is how long a manager may take to stop once it has to hand over the
 	// leadership.

@@ -125,9 +125,10 @@ func (w *Workers) Drop(ctx context.Context, bucket, node string) error {
 // first.
 const answerMargin = 2 * time.Second
 
-// Ask sends a command to a worker and waits for the answer. The worker's own timeout applies if it
-// is longer. The wait ends early if the node is down. The worker itself still waits for changes
-// that it has requested from the node. Do not call Ask from a process.
+// Ask sends a command to a worker and waits for the answer. If the worker's own timeout for the
+// command is longer than the argument timeout, the worker's timeout applies. Ask returns early if
+// the node is down. Even then, the worker keeps waiting for the changes that it has already
+// requested from the node. Do not call Ask from a process.
 func (w *Workers) Ask(ctx context.Context, timeout time.Duration, bucket, node string, r workercmd.Command) (any, error) {
 	if err := w.guard.passToWorker(ctx, bucket, node, r); err != nil {
 		return nil, err
@@ -258,8 +259,8 @@ func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[
 }
 
 // endOldStreams makes a worker that has just accepted an epoch end its streams from former engines,
-// unless it has already done so. Until then the worker doesn't count as prepared, and the janitor
-// admits no clients to the vbuckets of which the worker's node has copies.
+// unless it has already done so. Until those streams have ended, the worker doesn't count as
+// prepared, and the janitor admits no clients to any vbucket that has a copy on the worker's node.
 func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch uint64) error {
 	before := w.members.Latest()
 	old := before.OldStreams[bucket]

@@ -10,8 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A move may be the first to run into a damaged copy. Without a finding, it would keep failing
-// until the pass reaches that vbucket, and nothing would protect the other copies.
+// A rebalance may run into a damaged copy before the background comparison does. This file
+// therefore reads the copies of a vbucket whose move has failed, so that the damage is recorded as
+// a finding. Without a finding, the move would keep failing until the background pass reached that
+// vbucket, and meanwhile nothing would protect the other copies.
 
 // examineFailedMove reads the copies of a vbucket if the last rebalance couldn't read its active.
 func (p *process) examineFailedMove(ctx context.Context, doc store.BucketDoc) {
@@ -26,7 +28,8 @@ func (p *process) examineFailedMove(ctx context.Context, doc store.BucketDoc) {
 	}
 }
 
-// failedBackfill returns the vbucket of a bucket whose backfill has made a rebalance fail with err.
+// failedBackfill takes the error of a rebalance. If that rebalance failed because of a backfill in
+// the given bucket, failedBackfill returns the vbucket of that backfill.
 func failedBackfill(err error, bucket string) (vb uint16, ok bool) {
 	var run *cluster.RebalanceError
 	var move *cluster.MoveError

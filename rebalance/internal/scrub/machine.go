@@ -13,9 +13,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// record decides which vbucket of a bucket is compared next. It is stored as it is, since 0.9.
+// record decides which vbucket of a bucket is compared next. Since release 0.9, the struct is
+// written to the store in this form.
 //
-// An older copy only makes some comparisons happen again, and the last pass look older than it is.
+// If the store is restored from an older copy, the outdated record does little harm: some
+// comparisons are repeated, and the last pass looks older than it is.
 type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
@@ -27,17 +29,19 @@ type record struct {
 	// last vbucket was one of them.
 	Urgent    []uint16 `json:"urgent,omitempty"`
 	WasUrgent bool     `json:"was_urgent,omitempty"`
-	// Skipped could not be compared, most recently because of Problem.
+	// Skipped lists the vbuckets that could not be compared. Problem is the most recent reason.
 	Skipped []uint16 `json:"skipped,omitempty"`
 	Problem string   `json:"problem,omitempty"`
-	// Ended is when a pass last reached its end. It becomes Completed once Skipped is empty.
+	// Ended is when a pass last reached its end. That time is copied to the field Completed once no
+	// vbuckets remain in Skipped.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
 	// Differences repeats the findings for a manager of release 0.9.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
-	// Limits and Servers are as last observed. Away are the former servers that may return with
-	// their old copies. Epoch is the bucket's, and is only updated while there are findings.
+	// Limits and Servers are the bucket's maximum TTLs and servers when it was last observed. Away
+	// lists the former servers that may return with their old copies. Epoch is the bucket's epoch,
+	// and is only updated while the bucket has findings.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
@@ -66,13 +70,15 @@ func (r restPeriod) isOver(now time.Time, interval time.Duration) bool {
 	return interval < r.interval || !now.Before(r.until)
 }
 
-// mayRead reports whether a node is fit for a comparison. Failed reads don't count: the comparison
-// of a damaged copy causes them itself, and would never get to its result.
+// mayRead reports whether a node is fit for a comparison. A node that reports failed disk reads
+// still counts as fit. Comparing a damaged copy causes such failures itself, so the comparison
+// would otherwise never reach its result.
 func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {
 	return state == cluster.NodeUp && (problem == "" || problem == cluster.NodeDiskFailing)
 }
 
-// observe marks the vbuckets as urgent whose copies are in doubt.
+// observe updates the record from the facts. If a vbucket's copies are in doubt, it marks that
+// vbucket as urgent.
 func (r *record) observe(f facts) {
 	if r.UUID != f.doc.UUID || r.Since.IsZero() {
 		*r = record{UUID: f.doc.UUID, Since: f.now, Stepped: f.now, Limits: f.limits}
@@ -98,7 +104,8 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			// Unreadable copies wait for the pass, or their disks could seem to keep failing.
+			// A vbucket with an unreadable copy isn't made urgent, and waits for the regular pass.
+			// Reading that copy again and again could make its disk seem to keep failing.
 			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
 				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 			}
@@ -119,8 +126,8 @@ func without(vbs []uint16, vb uint16) []uint16 {
 // take returns the vbucket to compare now, if one is due. gap is the time between two steps of the
 // pass.
 //
-// With each step, one skipped vbucket is retried. Steps that are due alternate with urgent
-// vbuckets, so that neither can hold up the other.
+// With each step of the pass, one skipped vbucket is also retried. If a step is due while there are
+// urgent vbuckets, the two take turns, so that neither can hold up the other.
 func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now
 	waited := now.Sub(r.Stepped)

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// recheck reads the copies of one vbucket with a finding, if one is due. It reports whether it has.
+// recheck reads the copies of one vbucket with a finding, if one is due. It reports whether it has
+// read any.
 func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead bool, err error) {
 	chains := map[vbucket]vbmap.Chain{}
 	for _, doc := range docs {
@@ -25,7 +26,8 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	now := time.Now()
 	p.rechecks.observe(now, chains)
 	for _, at := range p.rechecks.due(now) {
-		// Other nodes may be down: the finding may be what keeps the cluster from healing.
+		// Only the nodes in this vbucket's chain have to be fit for a comparison. The check doesn't
+		// wait for other nodes, because the finding may be what keeps the cluster from healing.
 		mustWait := func() bool { return p.obstacleOn(at.bucket, chains[at].Members()) != "" }
 		if !mustWait() {
 			return p.recheckOne(ctx, at, chains[at], mustWait), err

@@ -14,18 +14,18 @@ import (
 // Findings block handovers and rebalances, so they are checked again even if the regular background
 // comparison is turned off.
 //
-// A vbucket may need another comparison even after its finding has ended. A finding knows little
-// about the copies that were built after it was made. If it ends only because other copies are
-// gone, the remaining copies may still differ. So a copy that has joined the chain meanwhile is
-// always compared: see [findings.Finding].Recheck.
+// A vbucket may need another comparison even after its finding has ended. A finding records little
+// about the copies that were built after it was made. So if the finding ends only because the
+// copies that it describes are gone, the remaining copies may still differ. So a copy that has
+// joined the chain meanwhile is always compared: see [findings.Finding].Recheck.
 
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
 	// After a check that doesn't end its finding, all checks pause for pauseFactor times as long as
 	// that check took, up to maxPause. If the copy was unreadable, the pause is always maxPause.
-	// Its engine counts the failed reads, and frequent failures would make the disk look broken,
-	// and could get the node failed over.
+	// The reason is that the copy's engine counts the failed reads, and frequent failures would
+	// make the disk look broken, and could get the node failed over.
 	pauseFactor = 4
 	maxPause    = 30 * time.Second
 )
@@ -63,8 +63,9 @@ func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 	r.open = open
 }
 
-// due returns the vbuckets that may be checked now. Those that were checked least often come first,
-// because their findings are the most likely to end.
+// due returns the vbuckets that may be checked now. The vbuckets that were checked least often come
+// first. A check is most likely to clear their findings, whereas a finding that has survived many
+// checks probably has a lasting cause.
 func (r *rechecks) due(now time.Time) []vbucket {
 	if now.Before(r.pausedUntil) {
 		return nil

@@ -46,7 +46,8 @@ const (
 	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
 	// yieldInterval is how often a running comparison checks whether it has to make way.
 	yieldInterval = 100 * time.Millisecond
-	// restFactor limits comparisons to 2 % of the time, unless the interval requires more.
+	// restFactor is the ratio of the pause after a comparison to that comparison's duration. It
+	// limits comparisons to 2 % of the time, unless a pass needs more to end within its interval.
 	restFactor = 49
 )
 
@@ -123,7 +124,7 @@ func (s *Scrubber) obstacleOn(bucket string, servers []string) string {
 // Process returns the process that runs the comparisons.
 func (s *Scrubber) Process() actors.Process { return &process{Scrubber: s} }
 
-// process runs one round at a time. Its fields belong to the running round.
+// process runs one round at a time. Only the running round may use the struct's fields.
 type process struct {
 	actors.Base
 	*Scrubber
