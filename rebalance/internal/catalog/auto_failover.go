@@ -10,10 +10,12 @@ import (
 
 // CommandedAutoFailover has the settings that an operator has set by a command. The field Instead
 // has the configured settings that the command has overridden. The command's settings only apply
-// for as long as the configuration stays equal to that field.
+// for as long as the configured settings still equal Instead: a later change of the configuration
+// wins.
 //
-// With an older copy of the store, the earlier settings apply again, and the status shows them.
-// They can't cause a failover of a bucket that is held.
+// If the store is replaced with an older copy, the settings in that copy apply again, and the
+// status shows them. Those outdated settings can't cause a failover in a bucket that is held, which
+// means that the nodes have a newer map than the store.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -26,14 +28,14 @@ func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 	return Keep[CommandedAutoFailover](s, "auto_failover")
 }
 
-// Healing is the state of automatic failover. It is in the cluster document, so that a failover is
-// counted in the write that records it.
+// Healing is the state of automatic failover. It is in the cluster document, so that a single write
+// both records a failover and counts it.
 //
 // # After a restore
 //
-// Leaving is dropped if the store is an older copy, because it would move data off nodes that are
-// wanted again. The other fields are kept. No automatic step begins while a bucket is held, and
-// each step is planned from the current map:
+// If the store is an older copy, the field Leaving is dropped, because it would make the manager
+// move data off nodes that are wanted again. The other fields are kept. No automatic step begins
+// while a bucket is held, and each step is planned from the current map:
 //
 //   - Rebuild only fills empty slots, and RebuildCancelled leaves them to an operator.
 //   - Returns are the only record that a bucket waits for a node. A return saves diverged changes
@@ -60,13 +62,14 @@ type Healing struct {
 	Returns []PendingReturn `json:"returns,omitempty"`
 	Past    []pastFailover  `json:"past,omitempty"`
 	Leaving Leaving         `json:"leaving,omitzero"`
-	// Failbacks lists the actives that crashed engines should get back. Crashes lists the crashes
-	// of those engines during the last day.
+	// Failbacks lists the active vbuckets that should be moved back to engines that lost them in a
+	// crash. Crashes lists the crashes of those engines during the last day.
 	Failbacks []Failback     `json:"failbacks,omitempty"`
 	Crashes   []pastFailover `json:"crashes,omitempty"`
 	// Stops lists the engines that were stopped cleanly, and are not back yet.
 	Stops []CleanStop `json:"stops,omitempty"`
-	// MembersChanged is when the members last changed while a stop was waiting for permission.
+	// MembersChanged is when the members last changed while a node was waiting for permission to
+	// shut down.
 	MembersChanged time.Time `json:"members_changed,omitzero"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
@@ -103,8 +106,9 @@ func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents[incident].Steps = steps
 }
 
-// Begin adds an incident, and returns its index. Old handovers are dropped first, so that a round
-// of reboots doesn't erase the record of a failure.
+// Begin adds an incident, and returns its index. If the list is full, Begin prefers to drop an old
+// planned handover rather than the oldest incident, so that a round of reboots doesn't erase the
+// record of a failure.
 func (h *Healing) Begin(nodes []string) int {
 	isOldHandover := func(i cluster.Incident) bool {
 		return i.Planned && (i.Refused != "" || !slices.ContainsFunc(i.Nodes, h.Expects))

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restoreRetention limits how long a restore can be repeated. After that, the cluster's documents
-// were probably written by applications.
+// restoreRetention is how long an unfinished restore may be repeated. After that time, the
+// documents in the cluster were probably written by applications rather than by the restore.
 const restoreRetention = 7 * 24 * time.Hour
 
 // UnfinishedRestore returns the marker of an unfinished restore, unless the marker has expired.

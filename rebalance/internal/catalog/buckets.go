@@ -119,7 +119,8 @@ func InMaps(docs []store.BucketDoc, nodes []string) []string {
 }
 
 // InChains returns the subset of nodes that appear in a map or a fast-forward map. The janitor
-// waits for these nodes: one that was joining may have taken a vbucket over.
+// waits for all of these nodes, because even a node that is only in the fast-forward map may
+// already have taken a vbucket over.
 func InChains(docs []store.BucketDoc, nodes []string) []string {
 	var all []string
 	for _, doc := range docs {

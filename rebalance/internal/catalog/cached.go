@@ -94,9 +94,10 @@ func (c *Cached[T]) Save(ctx context.Context, next T) error {
 // MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager
 // with a slower clock doesn't reopen it.
 //
-// An older copy of the store may have a window that an operator has since closed. It is kept,
-// because it ends at its stored time, and because a store is moved during a window. A window that
-// was opened later is lost, so the manager repairs and fails over as usual.
+// An older copy of the store may have a window that an operator has since closed. That window is
+// kept, for two reasons: it ends at its stored time anyway, and operators move a store during a
+// window. A window that was opened after the copy was made is lost, so the manager repairs and
+// fails over as usual.
 type MaintenanceWindow struct {
 	kept   *Cached[cluster.Maintenance]
 	saving sync.Mutex

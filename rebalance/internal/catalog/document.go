@@ -69,10 +69,12 @@ type ClusterDocument struct {
 	Configured []cluster.Node `json:"configured,omitempty"`
 	// Moved lists the members whose new addresses or groups have not been published yet.
 	Moved []string `json:"moved,omitempty"`
-	// Discarded lists the buckets whose diverged copies on a member have been deleted, while the
-	// permission to delete that member's diverged copies still applies to other buckets.
+	// Discarded tracks how much is used up of an operator's permission to delete a member's
+	// diverged copies. It lists the buckets in which those copies have been deleted, for as long as
+	// the permission still applies to other buckets.
 	Discarded []discarded `json:"discarded,omitempty"`
-	// FormerAgents have not been notified yet that their node no longer uses them.
+	// FormerAgents lists the agents that have not been notified yet that their node no longer uses
+	// them.
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
 	// FormerEngines lists the engines at the nodes' old addresses, which may still serve clients.
 	// OldStreams lists, by bucket, the streams that may still confirm writes to those engines.
@@ -83,7 +85,8 @@ type ClusterDocument struct {
 	Healing  Healing         `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved recently, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
-	// Deleted is like Saved for the keys of unreadable documents. Since 1.1.
+	// Deleted says where the keys of deleted unreadable documents were saved recently. Release 1.1
+	// added this field.
 	Deleted []cluster.DeletedDocuments `json:"deleted_documents,omitempty"`
 	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new
 	// one with its name.
@@ -123,10 +126,11 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	d.Members[i].Node = node
 }
 
-// Diff returns the configured nodes that are not members, and those that differ from their member.
-// The most recent change wins: if a node's configuration is the same as last time, a command must
-// have changed the member since, and that change is kept. With keepRemoved, the removal of a node
-// by a command is kept too.
+// Diff compares the configured nodes with the members. It returns the configured nodes that are not
+// members, and those whose settings differ from the member's. The most recent change wins. If a
+// node's configuration is the same as last time, any difference must come from a command that has
+// changed the member since, so Diff doesn't report it. If keepRemoved is set, Diff likewise doesn't
+// report a node that a command has removed.
 func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
 	for _, node := range configured {
 		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
@@ -205,7 +209,7 @@ func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) e
 
 // StoredThrottle is a throttle that a command has set. The field Instead has the configured
 // throttle that the command has overridden. The command's throttle only applies for as long as the
-// configuration stays equal to that field.
+// configured throttle still equals Instead: a later change of the configuration wins.
 type StoredThrottle struct {
 	cluster.Throttle
 

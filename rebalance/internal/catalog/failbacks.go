@@ -5,16 +5,17 @@ import (
 	"time"
 )
 
-// Failback lists actives that a node has lost to their replicas, because it came back from a crash
-// with less data, or in a handover. The node is still in their chains.
+// Failback lists active vbuckets that should be moved back to a node. The node has lost them to
+// their replicas, either because it came back from a crash with less data, or because it handed
+// them over before a shutdown. The node is still in the chains of these vbuckets.
 type Failback struct {
 	Node     string   `json:"node"`
 	Bucket   string   `json:"bucket"`
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
-// ExpectFailback is [Healing.AddFailback] after a crash. It counts the crash, unless the node was
-// already waiting for a failback.
+// ExpectFailback is like [Healing.AddFailback], but for actives that were lost in a crash. It also
+// counts the crash, unless the node was already waiting for a failback.
 func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	waiting := len(h.FailbackNodes())
 	h.AddFailback(demoted)
@@ -24,7 +25,7 @@ func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 }
 
 // AddFailback records a failback for the demoted actives, except for vbuckets that an earlier
-// failback already owes to a node.
+// pending failback will already move back to some node.
 func (h *Healing) AddFailback(demoted Failback) {
 	for _, earlier := range h.Failbacks {
 		if earlier.Bucket == demoted.Bucket {

@@ -12,12 +12,14 @@ const AutomaticOrigin = "automatic failover"
 type FailoverKind string
 
 const (
-	// RequestedFailover covers all buckets of its nodes, which don't return automatically.
+	// RequestedFailover fails its nodes over in all buckets. The nodes aren't added back
+	// automatically.
 	RequestedFailover FailoverKind = "requested"
 	// AutomaticFailover skips the buckets that wait for its nodes.
 	AutomaticFailover FailoverKind = "automatic"
-	// PartialFailover skips those buckets too, but comes from Reconcile. Release 0.9 resumes it
-	// like a requested one, which it refuses if that would lose data.
+	// PartialFailover comes from Reconcile. Like an automatic failover, it skips the buckets that
+	// have to wait for its nodes. A manager of release 0.9 resumes it as if it were a
+	// RequestedFailover, and refuses it if that would lose data.
 	PartialFailover FailoverKind = "partial"
 )
 

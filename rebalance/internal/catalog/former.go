@@ -26,8 +26,9 @@ type FormerEngine struct {
 	SystemPort int    `json:"system_port,omitempty"`
 }
 
-// OldStreams are the streams of a bucket that may still come from the former engines of Producers.
-// Consumers have not ended these streams yet.
+// OldStreams describes a bucket's streams that may still be fed by an engine at a node's old
+// address. Producers lists the nodes that have left such an engine behind. Consumers lists the
+// nodes that have not ended their streams from those engines yet.
 type OldStreams struct {
 	Producers []string `json:"producers"`
 	Consumers []string `json:"consumers"`

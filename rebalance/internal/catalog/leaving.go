@@ -31,7 +31,7 @@ func (l Leaving) Emptying() []string {
 }
 
 // From returns the nodes that should leave the bucket, given its current servers. It returns nil
-// until all the nodes that are to receive their data are among servers.
+// until the servers include all the nodes that are to receive the leaving nodes' data.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if (len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket)) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

@@ -35,8 +35,8 @@ type Members struct {
 
 	mu   sync.RWMutex
 	list []cluster.Member
-	// tried has nodes that must be reachable before a change is stored: prospective members, and
-	// members with new settings under a temporary name.
+	// The field tried has nodes that must be reachable before a change is stored: prospective
+	// members, and members with new settings under a temporary name.
 	tried map[string]triedNode
 	// latest is the latest document seen, and revision its revision.
 	latest   *ClusterDocument
@@ -323,7 +323,8 @@ func (ms *Members) AwaitedBy(doc store.BucketDoc) []string {
 }
 
 // AddBack makes member i active. It also removes the member from a recorded failover that could not
-// be resumed, because the next manager would retry that failover.
+// be resumed, because the next manager would otherwise retry that failover, and fail the member
+// over again.
 func (d *ClusterDocument) AddBack(i int) {
 	d.Members[i].Membership = cluster.Active
 	if d.Failover == nil {

@@ -20,17 +20,20 @@ type PendingReturn struct {
 	Earlier int `json:"earlier,omitempty"`
 	// Planned means that the failover was part of a handover.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets that the node doesn't have to rejoin: it wasn't serving them, it
-	// wasn't failed over in them, or it has rejoined them. Every release that adds nodes back keeps
-	// this list, and discards no copy of these buckets.
+	// Without lists the buckets that the node doesn't have to rejoin, because it wasn't serving
+	// them, wasn't failed over in them, or has already rejoined them. Every release that adds nodes
+	// back automatically preserves this list, and doesn't discard the node's copies of these
+	// buckets.
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`
-	// AwaitsRebuild means that the rebuild must not be stopped for this node, because it has
-	// already been stopped for the node once, or because the node lacks the data.
+	// AwaitsRebuild means that the node has to wait for the rebuild of replicas to end, instead of
+	// having the rebuild stopped so that it can be added back. That is the case if the rebuild has
+	// already been stopped for this node once, or if the node no longer has its data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
-	// Known has the times of the losses and saved changes that were on record before the failover.
-	// They only serve as identifiers.
+	// Known has the timestamps of the data losses and saved changes that were already on record
+	// before the failover. The timestamps only identify those records: see
+	// [PendingReturn.Precedes].
 	Known []time.Time `json:"known,omitempty"`
 }
 
@@ -67,9 +70,10 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
-// AwaitedBy returns the nodes in failedOver that the bucket is waiting for. Their failover has
-// skipped the bucket, so they still serve it whenever they are up. A node whose copies were proved
-// gone is also included until it has left the bucket, because it has no outdated copy to serve.
+// AwaitedBy returns the nodes in failedOver that the bucket is waiting for. The failover of these
+// nodes has skipped the bucket, so they still serve it whenever they are up. The result also
+// includes a node whose copies were proved gone, until that node has left the bucket. Such a node
+// can safely keep serving, because it has no outdated copy.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)
@@ -107,8 +111,9 @@ func (h *Healing) EndReturn(node string) {
 	}
 }
 
-// CancelReturn ends a node's pending return after an operator's command, unless one of the buckets
-// is waiting for the node: the pending return is the only record that the bucket is waiting.
+// CancelReturn ends a node's pending return after an operator's command. But if one of the buckets
+// is waiting for the node, the pending return is kept, because it is the only record that the
+// bucket is waiting.
 func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) {
 	waits := func(doc store.BucketDoc) bool { return d.Healing.AwaitedBy(doc, []string{node}) != nil }
 	if i := d.index(node); i < 0 || d.Members[i].Membership == cluster.Active || !slices.ContainsFunc(buckets, waits) {
@@ -124,8 +129,9 @@ func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	}
 }
 
-// SortReturn sorts by time the incident steps since node came back, because some of them are only
-// recorded later, when the node is added back. No step is moved before the failover.
+// SortReturn sorts by time the incident steps that happened since node came back. They can be out
+// of order, because some of them are only recorded later, when the node is added back. No step is
+// moved to before the failover.
 func (h *Healing) SortReturn(node string, back, now time.Time) {
 	i, steps := h.lastFailover(node)
 	for last, step := range slices.Backward(steps) {

@@ -96,8 +96,8 @@ type leasedSettlingStore struct {
 type settlingStore struct {
 	guardedStore
 	wake chan struct{}
-	// undone counts the settled writes. If the count changes during a read, the read may have seen
-	// a write that has since been undone, so it is repeated.
+	// The field undone counts the settled writes. If the count changes during a read, the read may
+	// have seen a write that has since been undone, so the read is repeated.
 	undone atomic.Uint64
 
 	// locks has the keys that are being written or settled.

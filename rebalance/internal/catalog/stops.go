@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// CleanStop records that an engine is being shut down on purpose, until it is back. It has to be
-// stored, because a new leader can't ask the agent while its machine is off.
+// CleanStop records that an engine is being shut down on purpose. The record is kept until the
+// engine is back. It has to be in the store, because a manager that takes over can't ask the node's
+// agent while the node's machine is off.
 type CleanStop struct {
 	Node string    `json:"node"`
 	At   time.Time `json:"at"`
@@ -33,7 +34,8 @@ func (h *Healing) EndStop(node string) {
 	h.Stops = slices.DeleteFunc(slices.Clone(h.Stops), func(s CleanStop) bool { return s.Node == node })
 }
 
-// AddDeclined records why a node has not handed over, or not in all buckets.
+// AddDeclined records why a node has not handed over its active vbuckets before a shutdown, or has
+// only handed them over in some buckets.
 func (h *Healing) AddDeclined(node string, at time.Time, why string) {
 	i := h.Begin([]string{node})
 	h.Incidents[i].Planned, h.Incidents[i].Refused = true, cluster.RefusedOther

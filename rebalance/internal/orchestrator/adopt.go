@@ -26,13 +26,15 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the nodes in the field without are lost, and that a manager on their
-	// machines may have changed the cluster since this store was written.
+	// disaster means that the nodes listed in the field without are lost. It also means that a
+	// manager on one of their machines may have changed the cluster since this store was last
+	// written.
 	disaster bool
 	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
 	from   string
-	// holders are the nodes that have a map of the same bucket from the same store.
+	// holders are the nodes whose map belongs to the same bucket, and comes from the same store, as
+	// the newest map.
 	holders []string
 }
 
@@ -92,10 +94,12 @@ func (a *adoption) run(ctx context.Context) error {
 	return a.Workers.Start(ctx, a.bucket, doc.Servers)
 }
 
-// doubtRecords discards or corrects the records that are dangerous in an outdated store. For a
-// store that was restored from a backup, that happens at startup. But a plain copy of a store isn't
-// recognised then, so the manager may already have resumed one of its rebalances. That rebalance
-// has failed because the bucket is held, so its retry is cancelled too.
+// doubtRecords discards or corrects the records that are dangerous in an outdated store. If the
+// store was restored from a backup, the manager has already corrected them at startup. But the
+// manager can't recognise a plain copy of a store at startup, so it may have resumed a rebalance
+// that is recorded in the copy. Such a rebalance has failed, because the bucket is held (the
+// manager leaves it alone until it is adopted). So doubtRecords also cancels the retry of that
+// rebalance.
 func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error {
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
@@ -146,9 +150,9 @@ func (a *adoption) document(ctx context.Context) (doc store.BucketDoc, err error
 	return a.newest.Document(func(addr string) (string, error) { return a.memberAt(ctx, addr) })
 }
 
-// fromCopies corrects the store's own map from the active copies. It is used when all engines have
-// restarted and lost their maps. An engine still has the chain of each vbucket that it is active
-// for.
+// fromCopies corrects the store's own map from what the active copies report. It is used when all
+// engines have restarted, and so have lost the published map. Even after a restart, an engine still
+// knows the chain of each vbucket for which it has the active copy.
 func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err error) {
 	doc, err = a.Buckets.Get(ctx, a.bucket)
 	if errors.Is(err, store.ErrNotFound) {
@@ -209,9 +213,10 @@ func replicasOf(vb uint16, members []string, copies map[string]map[uint16]kv.VBu
 	return replicas
 }
 
-// configure stores the bucket's settings as reported by the nodes that have its map. The previously
-// stored settings may predate an edit, or belong to an earlier bucket with this name, whose
-// directory a restarted engine would open. Settings that only the manager uses are kept.
+// configure stores the bucket's settings as reported by the nodes that have its map. The settings
+// that are already in the store can't be trusted. They may predate an edit. They may also belong to
+// an earlier bucket with this name, and a restarted engine would then open that earlier bucket's
+// directory. Settings that only the manager uses are kept.
 func (a *adoption) configure(ctx context.Context, servers []string) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil
@@ -257,8 +262,8 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if !known {
 		stored = nodes.StoredConfig{}
 	}
-	// If the engines have a higher maximum TTL than the store, the store has missed a raise. Record
-	// it, although its time is unknown.
+	// If the engines have a higher maximum TTL than the store, the maximum was raised after the
+	// store was written. Record that it was raised, although the time is unknown.
 	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}

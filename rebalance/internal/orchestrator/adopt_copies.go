@@ -15,9 +15,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// If no node has a map, an adoption has to go by the copies. This file reads them. The store may be
-// wrong about which members are servers, and even about which are failed over, so it reads all
-// members. But a node that really is failed over may still have the actives that it had before.
+// If no node has a map, an adoption has to work out the map from the vbucket copies on the nodes.
+// This file reads those copies. It reads them from all members, because the store may be wrong
+// about which members are servers, and even about which are failed over. The drawback is that a
+// node that really is failed over may still report the active copies that it had before the
+// failover.
 
 // nodeCopies has the copies on one node, by vbucket.
 type nodeCopies = map[uint16]kv.VBucketInfo
@@ -43,8 +45,9 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 	}
 	return engineconn.OnNodes(members, "asking for failover logs", func(node string) (nodeCopies, error) {
 		member, _ := a.Members.Member(node)
-		// The janitor compares the copies of servers. After a disaster, any copy may be the last
-		// one.
+		// Leave out the replaced actives of a failed-over member, with two exceptions. If the
+		// member is still a server of the bucket, the janitor compares its copies with the others.
+		// And after a disaster, any of its copies may be the last one of a vbucket.
 		if member.Membership != cluster.FailedOver || slices.Contains(doc.Servers, node) || a.disaster {
 			return copies[node], nil
 		}
@@ -52,9 +55,10 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 	})
 }
 
-// withoutReplaced returns the copies on a node, except for each active that has been replaced. That
-// is the case if a replica is on a branch that the active doesn't know, since a replica gets its
-// branches from the active that it follows.
+// withoutReplaced returns the copies on a node, except for each active copy that another active has
+// since replaced. A replica gets its history branches from the active that it follows. So if a
+// replica is on a branch that is missing from the failover log of this node's active, the replica
+// has followed another active, and this node's counts as replaced.
 func (a *adoption) withoutReplaced(ctx context.Context, node string, copies map[string]nodeCopies) (nodeCopies, error) {
 	own := maps.Clone(copies[node])
 	if len(own) == 0 {

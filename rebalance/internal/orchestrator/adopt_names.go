@@ -14,9 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// memberAt returns the member that an address in the newest map stands for. A member that is gone
-// may have a successor at its address, and the map may be from before or after that change.
-// Published maps contain no node names, but the topologies of the active copies do.
+// memberAt returns the member that an address in the newest map stands for. That can be ambiguous:
+// a new member may have taken over the address of a member that is gone, and the map may be from
+// before or after that change. Published maps contain no node names, so memberAt decides by the
+// names in the replication topologies of the active copies.
 func (a *adoption) memberAt(ctx context.Context, addr string) (string, error) {
 	names := settings.NamesOf(slices.DeleteFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr != addr }))
 	if len(names) == 0 {

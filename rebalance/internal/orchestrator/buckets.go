@@ -47,8 +47,8 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err != nil {
 		return err
 	}
-	// Engines that already had the bucket still run it with their old settings. They must get the
-	// new ones before clients are admitted.
+	// An engine that already had a bucket of this name still runs it with the old settings. Such an
+	// engine must get the new settings before clients are admitted.
 	if config.BucketSettings != (cluster.BucketSettings{}) {
 		doc, err := c.Buckets.Get(ctx, config.Name)
 		if err != nil {
@@ -70,8 +70,9 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	return c.Buckets.PublishAndWait(ctx, config.Name)
 }
 
-// createEverywhere creates a bucket on all active members. If that fails, it is deleted
-// from them again. It calls beforeStoring before it last checks that the cluster is idle.
+// createEverywhere creates a bucket on all active members. If that fails, the bucket is deleted
+// from them again. createEverywhere calls the function beforeStoring just before its final check
+// that the cluster is idle.
 func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig, beforeStoring func()) (err error) {
 	if config.VBuckets > settings.MaxVBuckets {
 		return settings.WrongBucketSize(config)
@@ -117,8 +118,8 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		return err
 	}
 	// KeepSettings may have replaced the requested settings with those of the nodes that already
-	// had the bucket. The other nodes have just created it with the requested ones, so create it
-	// there again.
+	// had the bucket. The other nodes have just created it with the requested ones, so create the
+	// bucket again on those nodes, with the settings that were kept.
 	if nodes.EngineConfig(config) != nodes.EngineConfig(asked) && len(made) > 0 {
 		c.Creator.UndoCreate(ctx, made, config.Name)
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
@@ -177,8 +178,9 @@ func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfi
 	return c.Buckets.Create(ctx, doc)
 }
 
-// awaitNewBuckets returns once no bucket is about to be stored. If a running operation calls it, no
-// bucket can appear until that operation ends, so the operation sees all buckets that need a node.
+// awaitNewBuckets waits until no new bucket is about to be stored. Once a running operation has
+// called it, no further bucket can appear until that operation ends. So the operation can't
+// overlook a bucket that needs one of the nodes.
 func (c *Control) awaitNewBuckets(ctx context.Context) error {
 	done, err := c.storingBucket.Take(ctx, "", "")
 	if err == nil {
@@ -231,9 +233,9 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	return c.applyEdit(ctx, doc, edit)
 }
 
-// editPublishTimeout is how long an edit waits until the nodes have the map that goes with it. If
-// the store is lost just after the edit, an adoption needs that map. A node that takes longer gets
-// the map later, and doesn't hold up the edit.
+// editPublishTimeout is how long an edit of a bucket waits until the nodes have the map revision
+// that goes with the edit. It waits because an adoption needs that map if the store is lost just
+// after the edit. A node that takes longer gets the map later, and doesn't hold up the edit.
 const editPublishTimeout = 2 * time.Second
 
 // applyEdit stores an edit that has been checked, and sends it to the servers.
@@ -256,7 +258,8 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 		return change, err
 	}
 	// An edit that affects the engines also gives the map a new revision. A manager with an older
-	// store then treats the bucket as held, instead of restoring the old value.
+	// store then sees that the nodes have a newer map, and leaves the bucket alone (the bucket is
+	// held) instead of restoring the old setting.
 	if nodes.EngineConfig(before) != nodes.EngineConfig(after) || before.TombstoneAge != after.TombstoneAge ||
 		(edit.Replicas != nil && *edit.Replicas != doc.Replicas) {
 		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
@@ -350,8 +353,8 @@ func (c *Control) editWarnings(
 }
 
 // checkEdit refuses an edit that is invalid, or that would let documents expire without consent. It
-// also refuses to edit a bucket that is held, because the adoption takes the settings from the
-// nodes.
+// also refuses to edit a bucket that is held, because such a bucket has to be adopted, and the
+// adoption would overwrite the edit with the settings that the nodes have.
 func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) error {
 	if err := c.Guard.Pass(ctx, nodes.Configure, doc.Name, ""); err != nil {
 		return err
@@ -625,8 +628,9 @@ func (e *erasure) erase(ctx context.Context) error {
 	return errors.Join(e.Eraser.Flushed(ctx, e.bucket, e.mayServe()), e.Workers.Start(ctx, e.bucket, e.doc.Servers))
 }
 
-// mayServe returns the nodes that have active copies of the bucket. It omits nodes whose engines
-// are not running, because those erase their copies before they admit clients again.
+// mayServe returns the nodes that may be serving the bucket to clients: those that have active
+// copies in its map. It omits nodes whose engines are not running, because their copies are erased
+// before they admit clients again.
 func (e *erasure) mayServe() (names []string) {
 	for _, n := range e.NodeStatuses() {
 		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {

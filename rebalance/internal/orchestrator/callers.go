@@ -6,8 +6,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// callers keeps what the orchestrator's machine only knows by ID: the callers that wait for an
-// answer, and the operations that have not started.
+// callers holds the objects that the orchestrator's state machine only refers to by ID: the callers
+// that wait for an answer, and the operations that have not started.
 type callers struct {
 	last       int
 	waiting    map[int]actors.From
@@ -15,8 +15,8 @@ type callers struct {
 }
 
 type (
-	// operationCall asks for a failover or a change of members, during which nothing
-	// else may happen.
+	// operationCall asks for a failover or a change of members. No other operation may run at the
+	// same time.
 	operationCall struct {
 		// failing are the nodes to fail over. It is empty for a change of members.
 		failing []string

@@ -33,8 +33,9 @@ func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTT
 	})
 }
 
-// guardManifest calls commit if the maximum TTLs in the manifest m may replace the stored ones now.
-// Before the commit it stores the history of the changed limits, and afterwards it records a raise.
+// guardManifest checks whether the maximum TTLs in the manifest m may replace the stored ones now,
+// and calls commit if they may. Before the commit, it adds the changed maximum TTLs to the stored
+// history. After the commit, it records whether a maximum was raised.
 func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, commit func() error) error {
 	next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), m.Text())
 	if err != nil {

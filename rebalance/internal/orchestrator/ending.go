@@ -71,8 +71,8 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 // from its engine.
 const removeTimeout = 20 * time.Second
 
-// removeNodes removes as many of an order's nodes as it can, and returns an error if the rebalance
-// must fail because a node remains.
+// removeNodes removes as many as it can of the nodes that the rebalance order asks to remove. It
+// returns an error if a node remains and the rebalance must therefore count as failed.
 func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) (failure error) {
 	for _, name := range order.Remove {
 		_, err := workercmd.WithTimeout(ctx, removeTimeout, func(ctx context.Context) (struct{}, error) {
@@ -85,8 +85,9 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 			continue
 		}
 		o.log.Warn("node_not_removed", "node", name, "err", err)
-		// A rebalance of some buckets may leave the node in the others. A reconciliation tries the
-		// removal again in its next step, and reports the result itself.
+		// Two failures don't fail the rebalance. If the rebalance only covered some buckets, the
+		// other buckets may still use the node. And if the rebalance is part of a reconciliation,
+		// the reconciliation's next step tries the removal again, and reports the result.
 		isExpected := len(order.Buckets) > 0 && errors.As(err, new(*cluster.NodeInUseError))
 		if failure == nil && !isExpected && order.Kind != rebalancer.Reconciliation {
 			failure = fmt.Errorf("node %s was not removed: %w", name, err)
@@ -97,8 +98,8 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 
 // finish saves the report. Success is announced only after the save: otherwise, if the manager
 // crashed in between, a rebalance that was announced as complete would later be reported as
-// interrupted. The same goes for a stop, if the next manager would continue the rebalance. All
-// other outcomes are announced at once.
+// interrupted. A stop is also announced only after the save, if the rebalance is one that the next
+// manager would otherwise continue. All other outcomes are announced at once.
 func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	report.RetryOf = o.run.retryOf
 	if report.Outcome == cluster.Stopped && o.run.stopped != nil {
@@ -116,8 +117,9 @@ func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 }
 
 // announceEnd announces the report before anything else starts: in the snapshot, as an event, on
-// the rebalance's handle and in the log. The report can be read before the state is idle, and
-// callers of Wait find it in the event log and the metrics.
+// the rebalance's handle and in the log. The order of these steps matters. The report can be read
+// by the time the state becomes idle, and it is in the event log and the metrics by the time Wait
+// returns.
 func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return

@@ -25,7 +25,8 @@ import (
 // Before a node is added or gets another address, the manager checks that the right KV engine
 // answers there. This file asks the engines and agents; [addressFacts.decide] judges their answers.
 
-// errNoLogin refuses to remove a node's agent if only the agent could log in.
+// errNoLogin is the error for removing a node's agent when only the agent, and not the manager, can
+// log in to the node's engine.
 var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, " +
 	"but no user and password are configured (Config.Credentials)")
 
@@ -89,8 +90,8 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
 	// When the change comes from a list of all wanted nodes, the engine may sit at another member's
-	// former address, and may have been taken for that member. So its use as a member proves
-	// nothing.
+	// former address, and may have been taken for that member. So the fact that the engine has
+	// served as a member doesn't show which node it belongs to.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}
@@ -126,8 +127,8 @@ const probeTimeout = time.Second
 
 // checkPorts checks that a node's other ports lead to the engine that has answered. The manager
 // reaches an engine through its agent or its system port, but clients use the node's address, and
-// other nodes use its system port. The result why describes a port that leads to another engine, or
-// is "". The result silent maps each unresponsive address to its error.
+// other nodes use its system port. The first result describes a port that leads to another engine,
+// or is "" if there is none. The second result maps each unresponsive address to its error.
 func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {
@@ -153,8 +154,9 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 	return "", silent
 }
 
-// RefuseLiveEngine refuses a member's new address if the cluster's engine still answers at the old
-// one, unless both lead to that engine. It changes no node.
+// RefuseLiveEngine returns an error for a member's new address if the cluster's engine still
+// answers at the member's old address. The exception is when both addresses lead to that same
+// engine. RefuseLiveEngine only checks: it changes no node.
 func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, addr string) error {
 	old, _ := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, member.SystemAddr()) // the caller vouches for a silent address
 	if old.ClusterUUID != c.Engines.Identity.Load().UUID {
@@ -183,9 +185,10 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 	return present, err
 }
 
-// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its
-// address, since the node may be started later. But it refuses a node of which only the system port
-// is unresponsive: that node would count as up although nothing can replicate from it.
+// checkAdded checks the ports of a new node. It accepts a node that can't be reached at its
+// address, since the node may be started later. But it refuses a node that answers at its address
+// while its system port is unresponsive: such a node would count as up, although no other node
+// could replicate from it.
 func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	if err := c.Janitor.Standalone.Check(ctx, node); err != nil {
 		return err

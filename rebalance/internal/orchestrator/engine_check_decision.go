@@ -16,7 +16,8 @@ type addressFacts struct {
 	// oldID is the last known ID of the node's engine, and newID that of the engine that was found.
 	// Either is empty if it is unknown.
 	oldID, newID string
-	// oldAnswers means that the node's engine still answers on the old route.
+	// oldAnswers means that the node's engine can still be reached the way it was before the
+	// change.
 	oldAnswers bool
 	// exchanged means that, in the same edit, the node takes another node's address, or another
 	// node takes this node's address.
@@ -30,8 +31,8 @@ type addressFacts struct {
 	// mismatch and unreachable are the results of [Control.checkPorts].
 	mismatch    string
 	unreachable map[string]error
-	// probed means that the new agent has been asked what runs at the old address, and oldRuns that
-	// it has found the old engine there.
+	// The field probed means that the new agent has been asked what runs at the node's old address.
+	// The field oldRuns means that the agent has found the old engine there.
 	probed, oldRuns bool
 }
 
@@ -46,8 +47,8 @@ const (
 	// probeOldAddress asks the caller to probe the old address, set probed and oldRuns, and call
 	// decide again. The probe takes time, so it is skipped if it can't affect the verdict.
 	probeOldAddress
-	// compareCopies means that the engine may be the node's own after a restart. Only its copies
-	// can show that.
+	// compareCopies means that the engine may be the node's own after a restart. To find out, the
+	// caller has to compare the engine's vbucket copies with those that the node should have.
 	compareCopies
 )
 

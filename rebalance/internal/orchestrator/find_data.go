@@ -36,8 +36,8 @@ func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData 
 	names := changes.names()
 	hasData, silent = engineconn.Each(names, func(name string) (bool, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// Use a temporary name of our own, because a concurrent change of address may be using the
-		// usual one.
+		// Use a temporary name that differs from the one for changes of address, because such a
+		// change may be running at the same time.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		defer c.Engines.Forget(trial.Name)
@@ -89,8 +89,8 @@ func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, 
 }
 
 // releaseAgent makes the agent that was reached under the temporary name trial leave the cluster
-// again. An agent joins a cluster just by answering its manager. If that agent is the member's own,
-// it stays.
+// again. That is necessary because an agent joins a cluster just by answering the cluster's
+// manager. If the agent turns out to be the member's own, it stays in the cluster.
 func (c *Control) releaseAgent(ctx context.Context, member, trial string) {
 	own, _ := c.Router.Remote.Peer(member)
 	tried, _ := c.Router.Remote.Peer(trial)

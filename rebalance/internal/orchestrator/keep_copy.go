@@ -59,8 +59,9 @@ func (c *Control) KeepCopy(
 		if d.Kind == cluster.DiffersBehind && d.Active == choice.Node && found[d.VB].IsUnreadable(d.Active) {
 			continue // the replica can't catch up until the unreadable documents are gone
 		}
-		// The other copies must have caught up too. Until then the active may have inherited
-		// durable writes, which it would abort when it loses its majority.
+		// The other copies must have caught up too. Until they have, the active may still have
+		// pending durable writes that it inherited. It would abort those writes when it no longer
+		// has enough replicas for a majority.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {
 			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, cmp.Or(d.Replica, choice.Node), cluster.ErrNotInSync, d.Text)
 		}

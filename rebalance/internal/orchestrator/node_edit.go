@@ -36,7 +36,8 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		if err := c.Members.Check(edited); err != nil {
 			return err
 		}
-		// Even if the values are unchanged: the last attempt may have failed halfway.
+		// Republish even if the edit leaves the values unchanged, because an earlier attempt at the
+		// same edit may have failed halfway.
 		republish = republish || edits[name].External != nil || edits[name].Group != nil
 		if isReaddressed(member.Node, edited) {
 			changes = append(changes, addressChange{from: member.Node, to: edited})
@@ -70,8 +71,9 @@ func (c *Control) Republish(ctx context.Context) error {
 // addressChange is a change of a node's address, system port or agent.
 type addressChange struct {
 	from, to cluster.Node
-	// sameEngine and sameAgent mean that the old processes answer at the new addresses. gaveID
-	// means that the engine there had no ID, and was given one.
+	// sameEngine and sameAgent mean that the node's old engine and old agent, respectively, answer
+	// at the new addresses. gaveID means that the engine at the new address had no ID, and was
+	// given one.
 	sameEngine, sameAgent, gaveID bool
 	// isFollowed means that the change comes from a list of all wanted nodes. isVacated means that
 	// this list assigns the old address to another node. isDisplaced means that the new address is
@@ -234,10 +236,10 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 	}
 }
 
-// stopReplications stops the replications into a node whose address is about to change, because two
-// agents would keep closing each other's replications. If the old agent doesn't answer and the node
-// gets another engine, it waits until that agent's session has expired and its queued commands are
-// dropped.
+// stopReplications stops the replications into a node whose address is about to change. Otherwise
+// the old and the new agent would keep closing each other's replications. If the old agent doesn't
+// answer and the node gets another engine, stopReplications instead waits until the old agent's
+// session has expired, which makes that agent drop its queued commands.
 func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
 	defer c.Janitor.Repairer.StreamsInterrupted(name)

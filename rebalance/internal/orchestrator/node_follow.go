@@ -15,10 +15,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// When machines get their addresses from a pool, a node may turn up at the address of a member that
-// is dead or has lost its disk. That member can't be failed over without the copies on the node
-// that has moved, and two members can't share an address. So the member is displaced: it gets a
-// placeholder address that leads nowhere.
+// When machines get their addresses from a pool, node A may turn up at the address of member B,
+// which is dead or has lost its disk. This is a deadlock: B can't be failed over without the copies
+// on A, but A can't be given the address while B has it. So B is displaced: it gets a placeholder
+// address that leads nowhere.
 
 // SilentNodes returns an error for each wanted node that is new or has a new address, and whose
 // engine doesn't answer there. It changes no engine, so other operations may run meanwhile.
@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// Use a temporary name of our own, because a concurrent change of address may be using the
-		// usual one.
+		// Use a temporary name that differs from the one for changes of address, because such a
+		// change may be running at the same time.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
@@ -63,8 +63,9 @@ func isReaddressed(from, to cluster.Node) bool {
 	return from.Addr != to.Addr || from.Agent != to.Agent || from.SystemPort != to.SystemPort
 }
 
-// FollowNodes gives as many members as possible the addresses that they have in wanted. It returns
-// why the others were refused. A rebuild or failback yields to it.
+// FollowNodes gives as many members as possible the addresses that they have in the list wanted.
+// For each member whose change of address was refused, it returns the reason. A running rebuild or
+// failback is stopped to make way for the changes.
 func (c *Control) FollowNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
 	follow := func(ctx context.Context) (any, error) { return c.followNodes(ctx, wanted) }
 	return actors.Call[map[string]error](ctx, c.orchestrator(), urgentCall{operationCall{work: follow}})
@@ -121,9 +122,9 @@ func displace(from cluster.Node) addressChange {
 }
 
 // possible returns the changes that weren't refused. If one of them takes another member's address,
-// the result also has a change that displaces that member. Only a node's copies can prove that it
-// has taken an address, so a node without data can't displace a member with data; such a node is
-// added to refused.
+// the result also has a change that displaces that member. The only proof that a node has taken an
+// address is that its vbucket copies are found there. So a node without data can't displace a
+// member with data, and is added to the map refused instead.
 func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges

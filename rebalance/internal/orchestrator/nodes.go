@@ -212,8 +212,9 @@ func (c *Control) failoverCall(request catalog.Failover) operationCall {
 	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
 }
 
-// refuseWaiting refuses the rebalance of a bucket that waits for a failed-over node. The rebalance
-// would fail or empty that node, and would cancel the rebuild of the other buckets.
+// refuseWaiting refuses to rebalance a bucket that is waiting for a failed-over node to return,
+// because the node's failover has skipped that bucket. Such a rebalance would either fail, or
+// remove the bucket's data from that node. It would also cancel the rebuild of the other buckets.
 func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) error {
 	if len(c.Members.FailedOver()) == 0 {
 		return nil
@@ -289,7 +290,8 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 		return nil, errBucketBeingCreated
 	}
 	nodes = lists.Union(nodes)
-	// Force skips the check for full nodes, which is left to the rebalance.
+	// Force skips the check for nodes that are out of memory or disk space. The rebalance makes
+	// that check itself.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}

@@ -81,8 +81,9 @@ func (c *Control) discardPendingWork(ctx context.Context) error {
 // copied. It must be called once the adopted map is in the store.
 //
 // A failed-over member that has copies in that map is in use again, and the next rebalance would
-// otherwise empty it. An active member that no bucket needs may have been failed over without
-// noticing. It must be marked as such, because the janitor only demotes failed-over members.
+// otherwise empty it. Conversely, an active member that no bucket needs may have been failed over
+// without its engine noticing. That member must be marked as failed over, because the janitor only
+// demotes leftover active copies on failed-over members.
 func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketDoc) error {
 	docs, err := a.Buckets.List(ctx)
 	if err != nil {

@@ -50,8 +50,8 @@ type orchestrator struct {
 	maintenanceTimer int
 }
 
-// crashDelay is how long the janitor's run after a crash is delayed, so that one run covers all the
-// crashes caused by a dead node.
+// crashDelay is how long after the crash of a replication the janitor runs. The delay lets one run
+// cover all the replications that crash when a node dies.
 const crashDelay = 500 * time.Millisecond
 
 // Name is the name of the process.
@@ -69,12 +69,12 @@ type (
 	// the pending retry.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
-	// idleCall fails if an operation is running, and names that operation.
-	// orYielding ignores a rebalance that would yield.
+	// idleCall fails if an operation is running, and names that operation. If orYielding is set,
+	// the call ignores an automatic rebalance that would stop to make way for the caller.
 	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
-	// commandRecorded means that a command to a rebalance was recorded for the next manager, or
-	// that this failed with err.
+	// commandRecorded reports the result of storing a command to a rebalance for the next manager.
+	// err is nil if the command was stored.
 	commandRecorded struct {
 		from actors.From
 		call controlCall
@@ -211,7 +211,7 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 }
 
 // recordControl handles a command to a rebalance. If the next manager would continue the rebalance,
-// a stop, pause or resume is first recorded for it.
+// a stop, pause or resume is first written to the store, so that the next manager obeys it too.
 func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m controlCall) {
 	var record func(*unfinishedRebalance)
 	switch command := m.command.(type) {
@@ -362,8 +362,9 @@ func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Eve
 // movedNodeInterval is how often to check whether a node is up at its new address.
 const movedNodeInterval = time.Second
 
-// handleNodeMoved waits until the node can be repaired. Outside a maintenance window, the janitor's
-// own runs do that.
+// handleNodeMoved waits until a node is up at its new address and the cluster is idle, and then has
+// the node repaired. It only acts during a maintenance window. At other times, the janitor's
+// automatic runs repair the node.
 func (o *orchestrator) handleNodeMoved(c *actors.Context, m nodeMoved) {
 	isUp := func(n cluster.NodeStatus) bool {
 		return n.Node == m.to.Name && n.State == cluster.NodeUp && (n.Agent == nil || n.Agent.State == cluster.AgentConnected)
@@ -377,8 +378,8 @@ func (o *orchestrator) handleNodeMoved(c *actors.Context, m nodeMoved) {
 	}
 }
 
-// maintenanceInterval is how often to check whether a maintenance window has ended, because the
-// host may have been suspended meanwhile.
+// maintenanceInterval is how often to check whether a maintenance window has ended. A single long
+// timer would fire late if the host was suspended meanwhile.
 const maintenanceInterval = time.Minute
 
 // updateMaintenance handles the opening, change or end of a maintenance window.
@@ -487,8 +488,8 @@ func (o *orchestrator) handleRebalancerDied(c *actors.Context, reason error) {
 	o.handleRebalanceEnd(c, o.run.crashReport(reason, o.machine.state == cluster.Stopping, c.Clock().Now()))
 }
 
-// handleAnswer handles answers from the janitor and the rebalancer. A request's tag is the effect
-// that caused it; cancelJanitor needs no action.
+// handleAnswer handles answers from the janitor and the rebalancer. Each request is tagged with the
+// state machine's effect that caused it. The answer to a cancelJanitor effect needs no action.
 func (o *orchestrator) handleAnswer(c *actors.Context, r actors.Response) {
 	switch e := r.Tag.(type) {
 	case controlRebalance:

@@ -38,8 +38,8 @@ type orchestratorMachine struct {
 	// node with a new address.
 	followUps int
 
-	// operation is the current failover or change of members. begun means that the janitor has
-	// stopped and the operation has started.
+	// operation is the current failover or change of members. The field begun means that the
+	// janitor has stopped and the operation has started.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
@@ -210,7 +210,8 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			// Queue a run for these reasons, because no later run is guaranteed to cover them.
+			// A run that is requested for one of these reasons is queued rather than dropped,
+			// because no later run is guaranteed to do its work.
 			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}
@@ -268,8 +269,9 @@ func (m *orchestratorMachine) handleMovedNodeUp() []orchestratorEffect {
 	return m.wantJanitor(0, reasonMembers)
 }
 
-// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. The
-// cluster is not healthy until they are known to have done so.
+// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. It
+// is short because the cluster only counts as healthy once a run has found that the replicas have
+// caught up.
 const catchUpInterval = 2 * time.Second
 
 // restartRetries limits the janitor's early retries after an engine's restart, because the failure
@@ -371,8 +373,8 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
 }
 
-// change handles a request for a change of members. The term covers any work that must run
-// exclusively, such as a flush or an adoption.
+// change handles a request for a change of members. "Change of members" covers any work that must
+// run exclusively, such as a flush or an adoption.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}

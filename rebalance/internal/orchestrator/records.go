@@ -48,8 +48,8 @@ type storedReport struct {
 // runningRecord is the record of a running rebalance, with its report so far.
 //
 // In an older copy of the store, the rebalance may have ended long ago, and the nodes that it was
-// removing may be in use again. So Unfinished is dropped, and the rebalance is only reported as
-// interrupted: see [Control.discardPendingWork].
+// removing may be in use again. So the field Unfinished is cleared, and the rebalance is only
+// reported as interrupted: see [Control.discardPendingWork].
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -100,8 +100,9 @@ func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
 	return r.clearRunning(ctx, report.ID)
 }
 
-// saveReport stores a report, omitting the individual moves if there are too many for the store.
-// Without a report, the next manager would assume that the rebalance was interrupted.
+// saveReport stores a report, omitting the individual moves if there are too many for the store. A
+// shortened report is better than none: without a report, the next manager would assume that the
+// rebalance was interrupted.
 func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	put := func(report cluster.Report) error {
 		value, err := json.Marshal(storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)})
@@ -247,8 +248,9 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	return r.saveRunning(ctx, request.Kind, report, next)
 }
 
-// Update updates the report in the record of the running rebalance. If the record is gone, the
-// rebalance has ended. The record is written for each bucket, so it must stay small.
+// Update updates the report in the record of the running rebalance. A missing record means that the
+// rebalance has ended. The record is rewritten for each bucket that is rebalanced, so it must stay
+// small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
 	return r.editRunning(ctx, report.ID, func(record *runningRecord) {
 		report.RetryOf = record.Report.RetryOf
@@ -340,9 +342,9 @@ func (r *records) clearRunning(ctx context.Context, id string) error {
 }
 
 // interruptedReport turns the record of a rebalance that the last orchestrator left behind into a
-// report. This has to happen first: after the janitor's run, the maps no longer show how far the
-// rebalance got. The result's Unfinished is nil if the rebalance should not be continued. found is
-// false if there is nothing new to report.
+// report. It has to be called before the janitor's first run, because after that run the maps no
+// longer show how far the rebalance got. The result's Unfinished is nil if the rebalance should not
+// be continued. found is false if there is nothing new to report.
 func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runningRecord, found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
@@ -431,8 +433,9 @@ type unfinishedRebalance struct {
 	Buckets  []string `json:"buckets,omitempty"`
 	Graceful []string `json:"graceful,omitempty"`
 	Remove   []string `json:"remove,omitempty"`
-	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager before 0.8
-	// ignores these fields and rebalances over Keep, which are the same nodes.
+	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager of a release
+	// before 0.8 ignores these two fields, and does an ordinary rebalance over the nodes in Keep.
+	// That rebalance uses the same nodes as the rebuild would.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
 	// Chosen and RefusesExpiry are as in the order. Since 0.9.
@@ -442,7 +445,7 @@ type unfinishedRebalance struct {
 	AllowsLoss bool `json:"allows_loss,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
-	// First is the ID of the first rebalance that this one continues or retries.
+	// First is the ID of the original rebalance, if this one continues or retries an earlier one.
 	First string `json:"first,omitempty"`
 	// Fruitless counts the consecutive managers that were lost before they completed a single move.
 	Fruitless int `json:"fruitless,omitempty"`
@@ -456,8 +459,8 @@ type unfinishedRebalance struct {
 	Check retryCheck `json:"check"`
 }
 
-// maxFruitless is how many managers may be lost in a row without any progress before the rebalance
-// itself is assumed to be the cause.
+// maxFruitless is how many managers in a row may be lost without completing a move. After that, the
+// rebalance itself is assumed to be what kills them, and isn't restarted.
 const maxFruitless = 3
 
 // newUnfinished describes a rebalance that has just begun.

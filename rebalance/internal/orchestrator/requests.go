@@ -86,14 +86,16 @@ type Control struct {
 	Runs    *actors.Bus[RunEvent]
 	log     *slog.Logger
 	records *records
-	// bucketEdits keeps a failed creation of a bucket from undoing a concurrent one, and makes
-	// engines get edits in the order of the store.
+	// bucketEdits is a lock per bucket. It keeps a failed creation of a bucket from undoing a
+	// concurrent creation. It also makes the engines get edits in the order in which the edits were
+	// stored.
 	bucketEdits enginecmd.KeyedLock
 	// storingBucket is held from the last check of a new bucket's servers until it is stored.
 	storingBucket enginecmd.KeyedLock
-	// unreadyBuckets counts the new buckets from the last check of their servers until the janitor
-	// has set them up. A call that starts a rebalance has to wait meanwhile, because the rebalance
-	// could miss such a bucket, and would keep the janitor from running.
+	// unreadyBuckets is the number of new buckets that aren't ready yet. A bucket counts from the
+	// last check of its servers until the janitor has set it up. While the number isn't 0, a call
+	// that starts a rebalance has to wait. Otherwise the rebalance could miss the new bucket, and
+	// would keep the janitor from setting it up.
 	unreadyBuckets atomic.Int32
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock
@@ -333,8 +335,8 @@ func (c *Control) ResumeThrottle(ctx context.Context) error {
 // CurrentRun implements Cluster.CurrentRun.
 func (c *Control) CurrentRun() *Run { return c.Snapshot.currentRun() }
 
-// Run implements Cluster.Run. For an interrupted or forgotten rebalance, it returns the latest one
-// that continues it, if any.
+// Run implements Cluster.Run. If the rebalance with this ID was interrupted or is no longer
+// remembered, Run returns the latest rebalance that continues it, if there is one.
 func (c *Control) Run(id string) *Run {
 	var again *Run
 	for _, run := range c.Snapshot.handles() {

@@ -18,8 +18,8 @@ type retryMachine struct {
 	run    string
 	// timer identifies the current timer, so that outdated ones are ignored.
 	timer int
-	// checking says whether the state of the cluster is being read: to record it after the failure,
-	// or to compare it before the retry.
+	// checking says whether the state of the cluster is being read, and why: either to record the
+	// state just after the failure, or to compare it with that record before the retry.
 	checking retryChecking
 }
 

@@ -77,8 +77,8 @@ func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 	return r.await(ctx, false)
 }
 
-// await is like [Run.Wait]. If orRecorded is set, it also returns, perhaps with a nil report, once
-// the rebalance is recorded in the store.
+// await is like [Run.Wait]. If orRecorded is set, await returns as soon as the running rebalance is
+// recorded in the store, even if it hasn't ended. The report may then be nil.
 func (r *Run) await(ctx context.Context, orRecorded bool) (*cluster.Report, error) {
 	for {
 		view := r.state.View()
@@ -142,7 +142,7 @@ type runningRebalance struct {
 	*Run
 	order rebalancer.Order
 	pid   *actors.PID
-	// over means that the rebalance has ended and its report is being saved.
+	// The field over means that the rebalance has ended, and that its report is being saved.
 	over bool
 	// stopped is why the rebalance was stopped, if not by [Run.Stop].
 	stopped error

@@ -63,8 +63,8 @@ func (s *Snapshot) addRun(run *Run) {
 	s.runs = s.runs[:min(len(s.runs), maxReports+1)]
 }
 
-// addReport adds a report. From then on it can be read, even if the store hangs. At the same
-// instant the rebalance counts as over.
+// addReport adds a report. From then on the report can be read, even if the store hangs. The
+// rebalance is marked as over in the same atomic step.
 func (s *Snapshot) addReport(report cluster.Report) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -36,8 +36,9 @@ type ttlEdit struct {
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
 	history maxttl.History
-	// share is [publish.Publisher.ShareManifest], or the lock's method of that name if the edit
-	// holds the bucket's lock, which it must not wait for again.
+	// share sends the bucket's manifest to nodes. It is normally [publish.Publisher.ShareManifest],
+	// which takes the bucket's lock. If the edit already holds that lock, share is the lock's own
+	// ShareManifest method, so that the edit doesn't wait for itself.
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 
@@ -152,7 +153,8 @@ func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning str
 	})
 }
 
-// checkLimits refuses limits that new copies would apply wrongly.
+// checkLimits refuses maximum TTLs that a newly built vbucket copy would apply wrongly, given the
+// history of earlier edits.
 func (e ttlEdit) checkLimits(next maxttl.Limits) error {
 	if err := e.history.Check(e.limits, next); err != nil {
 		return fmt.Errorf("%w: %w", cluster.ErrInvalidSetting, err)

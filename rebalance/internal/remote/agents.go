@@ -26,8 +26,8 @@ type Agents struct {
 	peers map[string]*peer
 	// silent maps each unresponsive node to the reason.
 	silent map[string]error
-	// opened is when this manager started. The previous manager may have had sessions with the
-	// agents until then.
+	// The field opened is when this manager started. The previous manager may have had sessions
+	// with the agents until then.
 	opened time.Time
 }
 
@@ -165,7 +165,7 @@ func (ag *Agents) Call(ctx context.Context, node, request, bucket string, args, 
 }
 
 // Leave makes a node's agent end all replications and leave the cluster. No further requests are
-// sent to it until it has been removed from [Options].Peer.
+// sent to it until the node has been removed from [Options].Peer.
 func (ag *Agents) Leave(ctx context.Context, node string) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -191,8 +191,8 @@ func (ag *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers reports whether the agent of the node named other answers at the address that is
-// configured for node's agent.
+// Answers detects mixed-up agent addresses. It reports whether the agent that answers at node's
+// configured agent address is in fact the agent of the node that the argument other names.
 func (ag *Agents) Answers(other, node string) bool {
 	p := ag.peer(node)
 	if p == nil {

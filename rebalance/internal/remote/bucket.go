@@ -17,9 +17,9 @@ import (
 // bucket is a bucket that a node serves, or that still has to be stopped there. The fields are
 // guarded by peer.mu.
 type bucket struct {
-	// wanted means that the bucket should run at the agent. startRequested means that
-	// [Agents.Start] was called since the last start. The agent may have stopped the bucket by
-	// itself, so commands wait for the new start.
+	// The field wanted means that the bucket should run at the agent. startRequested means that
+	// [Agents.Start] was called again after the bucket was last started. Commands then wait for the
+	// new start, because the agent may have stopped the bucket by itself in between.
 	wanted, startRequested bool
 	// instance is the agent process in which the bucket runs, or empty while the bucket is being
 	// started. err is why the bucket could not be started.
@@ -156,16 +156,17 @@ type workerProxy struct {
 	queue   workercmd.Queue
 	lastID  int
 	pending map[int]pendingCall
-	// starting means that the bucket is being started. again means that another start was requested
-	// meanwhile.
+	// The field starting means that the bucket is being started. The field again means that another
+	// start was requested meanwhile.
 	starting, again bool
 	// pipelined has the commands that were pipelined with their predecessors, by vbucket.
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
 	// steady means that the last query got the same answer as the one before, and that no query has
-	// been sent since. Only then may a query be sent over the exchange. Queries on the exchange
-	// can't be cancelled, so they must not pile up for a frozen engine.
+	// been sent since. Only then may a query be sent over the [exchange], the shared stream of
+	// batched requests. Queries on the exchange can't be cancelled, so they must not pile up for a
+	// frozen engine.
 	steady atomic.Bool
 }
 
@@ -284,8 +285,8 @@ func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	}
 }
 
-// timeoutMargin is added to the agent's own timeout for a read. The caller waits even longer, so
-// that it gets the specific error.
+// timeoutMargin is added to the agent's own timeout for a read. The original caller's timeout is
+// longer still, so that it gets the agent's specific error instead of a bare timeout.
 const timeoutMargin = time.Second
 
 func (p *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {

@@ -300,8 +300,9 @@ type report struct {
 	// traffic is the total traffic of moves since the agent was first reached, over all of its
 	// processes.
 	traffic uint64
-	// counted is the part of the current process's traffic counter that must not be added to
-	// traffic: it has already been added, or predates the first contact with the agent.
+	// The field counted is the part of the current agent process's traffic counter that must not be
+	// added to the field traffic. That part has either been added already, or predates the first
+	// contact with the agent.
 	counted uint64
 }
 

@@ -15,8 +15,8 @@ type directory struct {
 	agents *Agents
 	// connected has the agents with a connection, by node.
 	connected map[string]*peer
-	// working means that connections are being started or ended. again means that the peers have
-	// changed meanwhile.
+	// The field working means that connections are being started or ended. The field again means
+	// that the peers have changed meanwhile.
 	working, again bool
 }
 

@@ -29,7 +29,8 @@ type eventStream struct {
 	instance string
 	last     uint64
 	waiting  []heldAnswer
-	// up maps each replication that is connected, according to the events, to its incarnation.
+	// The field up has the replications that are connected, according to the events so far. It maps
+	// each of them to its incarnation.
 	up map[dcp.Replication]uint64
 }
 
@@ -40,7 +41,8 @@ type heldAnswer struct {
 	ready  chan struct{}
 }
 
-// begin is called for each new session. It skips an agent's events from before the first session.
+// begin is called for each new session. If this is the first session with the agent, the events
+// that the agent has recorded so far are skipped.
 func (es *eventStream) begin(w *wire.Welcome) {
 	es.mu.Lock()
 	defer es.mu.Unlock()

@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// linger is how long an order waits to be batched with other orders into one write. Waking the
-	// agent and its engine costs more than executing an order, and moves that were answered
-	// together send their next orders within this time.
+	// linger is how long an order (a request to the agent) waits to be batched with other orders
+	// into one write. Batching pays off because waking the agent and its engine costs more than
+	// executing an order. This time is long enough for moves whose answers arrived together to send
+	// their next orders.
 	linger = time.Millisecond
 	// maxQueued is the maximum number of orders in one write. Further callers wait.
 	maxQueued = 256

@@ -57,8 +57,9 @@ type peer struct {
 	// closed means that the [connection] process has ended, so a network connection opened by a
 	// late request would never be closed.
 	closed atomic.Bool
-	// running is a semaphore for [peer.run]. The goroutine of a killed process lingers, and would
-	// otherwise shut down its successor's session.
+	// running is a semaphore for [peer.run]. When a connection process is killed, its goroutine
+	// keeps running for a while. Without the semaphore, that goroutine could shut down the session
+	// of the restarted process.
 	running chan struct{}
 
 	mu sync.Mutex
@@ -68,8 +69,8 @@ type peer struct {
 	// reportedInstance is the agent process that was last reported to [Options].Changed.
 	reportedInstance string
 	session          *session // nil if there is none
-	// expires is the time by which the agent will certainly have ended the session. No session is
-	// opened or renewed before the time in released.
+	// expires is the time by which the agent will certainly have ended the session. The field
+	// released is the time before which no session may be opened or renewed.
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
@@ -162,7 +163,7 @@ type request struct {
 	// known is the last answer to the same request, nil if answers are not kept. It is replaced by
 	// the new answer.
 	known *knownAnswer
-	// steady means that the answer is expected to be the same as known.
+	// steady means that the answer is expected to be the same as the one in the field known.
 	steady bool
 	// next is the command that the agent may start as soon as this one has succeeded.
 	next *wire.Next
@@ -246,8 +247,8 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 	}
 }
 
-// await returns the session. If there is none it waits for one, though for a shorter time if the
-// agent has been unreachable for a while.
+// await returns the current session. If there is none, await waits for one. It waits less long if
+// the agent has already been unreachable for a while.
 func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	var limit <-chan time.Time
 	for {

@@ -11,9 +11,9 @@ import (
 )
 
 // compactionStall is how long a compaction may go without progress. The agent needs a timeout of
-// its own, because a manager can't cancel a change. It is shorter than the manager's timeout.
-// Otherwise the manager would start on the next file, and that file's progress would keep the
-// hanging request alive.
+// its own, because a manager can't cancel a change. The agent's timeout is shorter than the
+// manager's. If it weren't, the manager would start on the next file, and that file's progress
+// would keep the hanging request alive.
 const compactionStall = 29 * time.Minute
 
 // compaction returns the handler for [enginecmd.Compact], which calls run. A compaction may

@@ -16,8 +16,8 @@ const (
 	// copies being read at once.
 	pageSize   = 1000
 	maxReaders = 16
-	// noMorePages is the number of the page to ask for to close a reader. Agents before 1.1 refuse
-	// it, and keep the reader until it times out.
+	// noMorePages is a special page number: asking for this page closes the reader. Agents before
+	// 1.1 refuse that request, and keep the reader until it times out.
 	noMorePages = 0
 )
 
@@ -29,7 +29,8 @@ type reader struct {
 	packs bool
 
 	mu sync.Mutex
-	// number is the number of the last page, which is kept in case the answer gets lost.
+	// number is the number of the page that was sent last. That page is kept, so that it can be
+	// sent again if the answer gets lost.
 	number uint64
 	last   page
 }

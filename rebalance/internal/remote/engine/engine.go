@@ -27,10 +27,10 @@ type Caller func(ctx context.Context, node, request, bucket string, args, answer
 
 // Handler handles one kind of request at the agent.
 type Handler struct {
-	// Changes marks a request that only the leading manager may send. The request's context ends
-	// when that manager's session ends or another manager takes over, but not when the connection
-	// closes: the same request may arrive again, and gets the same answer. The context of any other
-	// request also ends when the connection closes.
+	// Changes marks a request that only the leading manager may send. The context of such a request
+	// ends when that manager's session ends or another manager takes over. It doesn't end when the
+	// connection closes, because the manager may send the same request again, and must then get the
+	// same answer. If Changes is false, the context also ends when the connection closes.
 	Changes bool
 	// Do returns the answer, which is sent as JSON. Errors keep their types.
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
@@ -62,8 +62,8 @@ type Options struct {
 	Log    *slog.Logger
 	Meter  *hoststat.Meter
 	Stops  *handover.Relay
-	// ReportedStopping gets a non-blocking send for each answer that reports the engine
-	// as shutting down.
+	// ReportedStopping is signalled, without blocking, each time an answer to a manager reports
+	// that the engine is shutting down.
 	ReportedStopping chan<- struct{}
 }
 

@@ -12,9 +12,10 @@ import (
 type page struct {
 	Reader    uint64     `json:"reader,omitempty"`
 	Documents []document `json:"documents,omitempty"`
-	// Packed replaces Documents if the manager asks for that, because JSON objects cost it and the
-	// agent as much CPU time as the whole reading costs the engine. Each document consists of
-	// [packedFields] varints, the last of which is the length of the key that follows.
+	// Packed replaces Documents if the manager asks for the packed form. Encoding and decoding JSON
+	// objects costs the manager and the agent as much CPU time as reading the copy costs the
+	// engine. In the packed form, each document consists of [packedFields] varints, followed by its
+	// key. The last varint is the length of the key.
 	Packed []byte `json:"packed,omitempty"`
 }
 

@@ -109,8 +109,9 @@ func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 // work is the execution of a request.
 type work struct {
 	changes bool
-	// endsWithSession means that the work is cancelled when the leading manager is gone. Commands
-	// to bucket workers are not, because the workers handle that themselves.
+	// endsWithSession means that the work is cancelled when the leading manager is gone. It is
+	// false for commands to bucket workers, because the workers handle the loss of the manager
+	// themselves.
 	endsWithSession bool
 	// begin starts the work without blocking. The function that it returns waits for the result.
 	begin func() func(ctx context.Context) (any, error)
@@ -268,8 +269,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	// Start the work under the lock, so that it is ordered before the end of the session, both here
-	// and in the bucket worker's mailbox.
+	// Start the work under the lock, so that the start can't race with the end of the session. The
+	// work then comes first, both in this server and in the bucket worker's mailbox.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Start(func() error {
 		stack.Grow()
@@ -351,9 +352,9 @@ const (
 	writeTimeout = 30 * time.Second
 )
 
-// stream sends all events after the event number in r, and then new events as they occur, together
-// with the contents of answers. It ends when another manager becomes the leader, or if the reader
-// is too slow.
+// stream sends all events after the event number in r, and then new events as they occur. It also
+// sends whatever is queued in the outbox called answers. The stream ends when another manager
+// becomes the leader, or if the reader is too slow.
 func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers *outbox) {
 	var from wire.Events
 	malformed := unmarshal(r.Args, &from)

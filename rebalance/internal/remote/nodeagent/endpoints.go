@@ -54,16 +54,17 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 }
 
 // loadGuard keeps an agent that has no manager from connecting to an engine that it doesn't know.
-// The agent's node may have moved to another engine and agent, and the engine address that this
-// agent uses may now lead to the new engine. Managers only move a node once the old agent's session
-// has expired.
+// The agent's node may have been moved to another engine and agent, and the engine address that
+// this agent uses may now lead to the new engine. An agent that has a manager needs no such guard,
+// because managers only move a node once the old agent's session has expired.
 type loadGuard struct {
 	nodes     *nodes
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// known is the incarnation of the bucket that the agent last connected to while it had a
-	// manager. unknown means that the agent has since found a different incarnation.
+	// The field known is the incarnation of the bucket that the agent last connected to while it
+	// had a manager. The field unknown means that the agent has since found a different
+	// incarnation.
 	known   string
 	unknown bool
 }

@@ -19,8 +19,8 @@ type eventLog struct {
 	// size is the total size of the lines in bytes. It is at most max, unless there is
 	// only one line.
 	size, max int
-	// more is closed and replaced when there are new events, or readers have to check
-	// the leader again.
+	// The channel more is closed and replaced when there are new events, or when readers have to
+	// check the leader again.
 	more chan struct{}
 	// unflushed counts the events that were added since the channel more was last closed.
 	unflushed int

@@ -26,8 +26,8 @@ const (
 	linger = 5 * time.Millisecond
 )
 
-// takeover names the order whose answer is never delayed for batching, because clients can't use
-// the vbucket until the manager has published its new active.
+// takeover is the name of the order for a vbucket takeover. Its answer is never delayed for
+// batching, because clients can't use the vbucket until the manager has published its new active.
 var takeover = workercmd.SpecOf(workercmd.Takeover{}).Name
 
 // exchange answers a [wire.ExchangeRequest].

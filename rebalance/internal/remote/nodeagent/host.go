@@ -424,7 +424,9 @@ func (s *serverProcess) logNoManager() {
 		"silence", status.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
 }
 
-// stoppingTimeout leaves time for a standby to take over from a manager on the same machine.
+// stoppingTimeout is how long the agent waits for a manager to learn that the engine was shut down.
+// If the leading manager is on the same machine, and so stops too, this leaves time for a standby
+// to take over.
 const stoppingTimeout = 10 * time.Second
 
 // reportStopping waits until a manager knows that the engine was shut down, because otherwise a

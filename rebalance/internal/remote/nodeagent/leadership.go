@@ -16,8 +16,8 @@ type leader struct {
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
 	// Left is a space-separated list of the abbreviated UUIDs of the clusters from which the node
-	// was taken over. A single recovery changes the cluster's UUID once for each bucket. Agents
-	// before 0.7 drop this field.
+	// was taken over. It has to be a list, because a single recovery changes the cluster's UUID
+	// once for each bucket. Agents before 0.7 drop this field.
 	Left string `json:"left,omitempty"`
 }
 

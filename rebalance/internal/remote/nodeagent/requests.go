@@ -90,9 +90,10 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 	}
 }
 
-// begin opens a session. If the same manager already has one, its requests continue, but the new
-// session expires no later than the old one: if this answer gets lost, the manager still computes
-// the expiry from the last heartbeat that was answered.
+// begin opens a session. If the same manager already has a session, that manager's requests
+// continue, but the new session expires no later than the old one would have. The reason is that
+// this answer may get lost, and the manager would then still compute the expiry from the last
+// heartbeat that was answered.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,8 +176,9 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// The node's confirmed seqnos can only be read once, so they must be in the answer that
-			// a repeated request gets.
+			// The node's confirmed seqnos can only be read once. So don't let the call be
+			// cancelled: the seqnos must end up in the stored answer, which a repeated request
+			// gets.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),

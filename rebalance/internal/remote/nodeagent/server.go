@@ -81,7 +81,8 @@ type server struct {
 	// refused is the last refusal of a manager. It is guarded by changing.
 	refused refusal
 	// unrecorded is the error returned for all changes while the current leader is not recorded on
-	// disk: after a restart, the agent would obey the previous leader again.
+	// disk. Changes are refused because, if the agent restarted in that state, it would obey the
+	// previous leader again.
 	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex
