@@ -109,8 +109,8 @@ func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) 
 	return created, err
 }
 
-// whyNotStored returns the reason for a failed creation. Engines leave it out of their answer, and
-// print it a moment later.
+// whyNotStored returns the reason for a failed creation. Engines leave the reason out of their
+// answer, but print it in their output a moment later.
 func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began time.Time) string {
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
@@ -205,12 +205,13 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, server.DeleteBucket(ctx, c.Bucket)
 }
 
-// Unload ends an incarnation that has refused admission, and keeps its files. It succeeds if that
-// incarnation has ended already.
+// Unload unloads an incarnation of a bucket (one load of it from disk) that has refused to admit
+// clients, and keeps the bucket's files. It succeeds if that incarnation has ended already.
 //
-// The deletion is forced, so that the engine treats it as a crash. After a clean stop, the next
-// incarnation would continue the failover log branches from before the last crash, because the
-// unloaded incarnation couldn't write its new branches to disk.
+// Unload uses a forced deletion, so that the engine treats it as a crash, and starts new failover
+// log branches at the next load. After a clean stop, the next incarnation would instead continue
+// the branches from before the last crash, because the unloaded incarnation couldn't write its own
+// new branches to disk.
 type Unload struct {
 	Bucket string `json:"bucket"`
 	Load   string `json:"load"`

@@ -91,9 +91,10 @@ func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
 	return &livenessConn{KV: conn, engines: e, node: node}, err
 }
 
-// livenessConn is a [LivenessConn] that makes later commands reconnect when it breaks. The engine's
-// machine may have been replaced without closing its sockets. Idle connections wouldn't notice
-// that, and would keep cached answers of the old engine.
+// livenessConn is a [LivenessConn] that makes later commands reconnect when it breaks. That is
+// needed because the engine's machine may have been replaced without closing its sockets. The idle
+// connections for commands wouldn't notice that, and would keep returning answers that they have
+// cached from the old engine.
 type livenessConn struct {
 	engineconn.KV
 	engines *Engines

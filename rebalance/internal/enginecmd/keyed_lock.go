@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// KeyedLock is a lock per bucket and node, which allows one attempt at a time. It outlives the
-// process that uses it, because a crashed process may have left an attempt running. The zero value
-// is ready to use.
+// KeyedLock is a lock per bucket and node, which allows one attempt at a time. The lock must
+// outlive the actor process that uses it, because a crashed process may have left an attempt
+// running. The zero value is ready to use.
 type KeyedLock struct {
 	mu    sync.Mutex
 	locks map[lockKey]*keyLock

@@ -20,7 +20,8 @@ import (
 // ReadStats asks for a group of statistics.
 type ReadStats struct {
 	Group string `json:"group,omitempty"`
-	// Only limits the answer to these statistics, unless it is empty. Agents before 0.8 send all.
+	// If Only isn't empty, the answer is limited to the statistics that it lists. Agents before 0.8
+	// ignore it, and send all statistics.
 	Only []string `json:"only,omitempty"`
 }
 
@@ -237,8 +238,8 @@ func (c MeasureDisk) Do(_ context.Context, at Engine) (hoststat.Space, error) {
 	return at.Meter.Disk(c.Directory), nil
 }
 
-// ReadAdmission asks whether clients are admitted. If they are not, it fails unless the bucket has
-// been loaded from disk.
+// ReadAdmission asks whether clients are admitted. If they are not admitted and the bucket hasn't
+// been loaded from disk yet, the command fails instead of answering.
 type ReadAdmission struct{}
 
 // Admission is the answer to [ReadAdmission].

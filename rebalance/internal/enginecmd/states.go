@@ -137,9 +137,9 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 // Clients are not admitted afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
-	// Delete means that the bucket is also removed from this engine, Deleted that it was deleted
-	// from the cluster. After a flush the copies are created again, and those in Actives can be
-	// active.
+	// Delete means that the bucket is also removed from this engine. Deleted means that the bucket
+	// was deleted from the cluster, rather than flushed. After a flush the copies are created
+	// again, and only those in Actives can be active.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`

@@ -17,12 +17,14 @@ type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
-	// shut counts how often any of these connections has made a node refuse clients. Each change
-	// invalidates what the connections have cached about admissions: see [admission].
+	// The field shut counts how often any of these connections has made a node refuse clients. Each
+	// increment invalidates the connections' cached knowledge that a node admits clients: see
+	// [admission].
 	shut atomic.Int64
-	// loaded has the seqnos that restarted actives had in their files, if they were read before a
-	// manifest was sent: see loaded.go. It maps a [bucketOn] to its [loadedSeqnos]. An entry is
-	// removed when the bucket admits clients, or is deleted.
+	// The field loaded remembers the seqnos that the active copies of a restarted engine had in
+	// their files. The seqnos are read and stored here before a collections manifest is sent,
+	// because the manifest may destroy that information: see loaded.go. It maps a [bucketOn] to its
+	// [loadedSeqnos]. An entry is removed when the bucket admits clients, or is deleted.
 	loaded sync.Map
 
 	mu sync.Mutex

@@ -20,9 +20,9 @@ import (
 //     remember them, before we send the manifest.
 //
 // If anything else displaces the checkpoint after a clean stop, we use the start of the newest
-// branch, which may be lower than the end of the file. A seqno that is too low is safe. The copy
-// then seems to share less history with its replicas than it does, so it is never taken for a copy
-// that has all their changes.
+// failover log branch, which may be lower than the last seqno in the file. A seqno that is too low
+// is safe. The copy then seems to share less history with its replicas than it does, so it is never
+// taken for a copy that has all their changes.
 
 // LoadedSeqnos returns the seqno that each active copy had when it was loaded from its file, or a
 // lower one if that can't be found out any more. It returns nil if the engine doesn't list its
@@ -94,8 +94,8 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 // correctInsideSnapshots corrects the entries of the map loaded for copies that were promoted in
 // the middle of a snapshot, and have taken no write since. Their first checkpoint begins at the
 // start of that snapshot, which would look as if they had lost data. Their persisted seqno is used
-// instead. It is still the end of the file as it was loaded, because an active's first write to
-// disk would have ended the snapshot.
+// instead. That seqno is still the last one in the file as it was loaded, because an active's first
+// write to disk would have ended the snapshot.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {

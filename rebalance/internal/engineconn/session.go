@@ -82,9 +82,9 @@ type sessionKV struct {
 	node, bucket string
 }
 
-// admission caches the fact that a node admits clients, because asking the engine is expensive. It
-// is valid while the connection is still the one in the field client, and [Connections].shut still
-// has the value in the field shut.
+// admission caches the fact that a node admits clients, because asking the engine is expensive. The
+// cached fact is valid while two things hold: the current connection is still the one in the field
+// client, and the counter [Connections].shut still equals the field shut.
 type admission struct {
 	client *kv.Client
 	shut   int64
@@ -214,8 +214,8 @@ func (s sessionKV) Admits(ctx context.Context) (bool, error) {
 			}
 		})
 		if admits {
-			// This can be cached. A restart makes the engine refuse clients again, but it also
-			// breaks the connection.
+			// The fact that clients are admitted can be cached. A restart makes the engine refuse
+			// clients again, but it also breaks the connection, which invalidates the cache.
 			s.admitted.Store(&admission{c, shut})
 		}
 		return admits, err

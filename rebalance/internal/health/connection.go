@@ -66,8 +66,9 @@ type connection struct {
 	node    string
 	idle    IdleSince
 
-	// These fields are only used to check the buckets, by one goroutine at a time. loaded maps each
-	// idle bucket that the node was seen to serve to the time since which it has been idle.
+	// These fields are only used to check the buckets, by one goroutine at a time. The field loaded
+	// has an entry for each idle bucket that the node was seen to serve. The entry's value is the
+	// time at which the bucket became idle.
 	usage  usageReader
 	loaded map[string]time.Time
 
@@ -170,9 +171,10 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 	return loading, nil
 }
 
-// whyOutOfMemory explains why an engine has stopped loading a bucket's keys. Keys that didn't fit
-// leave the quota about full. A damaged file doesn't: the engine briefly allocates whatever length
-// it reads there.
+// whyOutOfMemory explains why an engine has run out of memory while loading a bucket's keys. There
+// are two causes, which the memory usage tells apart. If the keys didn't fit, the usage is close to
+// the quota. If a file is damaged, the usage isn't close to the quota: the engine has read a wrong
+// length from the file, and has only briefly allocated that much memory.
 func whyOutOfMemory(bucket string, m Memory) string {
 	const effect = "so clients would be told that documents don't exist"
 	if m.Quota/2 < m.Used && m.Used < m.Quota/2*3 {

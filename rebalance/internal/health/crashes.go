@@ -7,7 +7,8 @@ import (
 
 // An automatic failover waits until a node has been down for some time. An engine that crashes soon
 // after each start is never down for that long, so it would never be failed over. This file
-// recognises such a crash loop, so that the wait can count from the first crash.
+// recognises such a crash loop, so that the time before the failover can be counted from the first
+// crash.
 //
 // Only the exit of the engine's process counts as a crash. It usually shows as a refused
 // connection. If the engine restarts too quickly for that, the next connection finds that the
@@ -15,7 +16,8 @@ import (
 // connections time out or break.
 
 const (
-	// loopCrashes is the number of early crashes in a row that make a crash loop.
+	// loopCrashes is the number of early crashes in a row that make a crash loop. A crash is early
+	// if it happens within stableUptime of the engine's start.
 	loopCrashes = 3
 	// stableUptime is how long an engine must run before its crash no longer counts as early.
 	stableUptime = time.Minute
@@ -56,8 +58,9 @@ func (l *crashLoop) handleStart(now time.Time) {
 	}
 }
 
-// handleCleanStop forgets the crashes if one of them turns out to have been a clean stop. The
-// node's agent may not report such a stop until the engine is back.
+// handleCleanStop resets the count of crashes if one of them turns out to have been a clean stop.
+// That can come out late, because the node's agent may not report a clean stop until the engine is
+// back.
 func (l *crashLoop) handleCleanStop(at time.Time) {
 	if l.count > 0 && at.After(l.first) {
 		l.count = 0
@@ -80,8 +83,9 @@ func (l *crashLoop) describe() string {
 
 // restartDetector recognises a restart of an engine during which no connection was refused.
 type restartDetector struct {
-	// unready is the result of the latest check of the buckets. It maps each bucket that the engine
-	// didn't serve to whether the engine was loading it. isKnown is false before the first check.
+	// unready is the result of the latest check of the buckets. It has an entry for each bucket
+	// that the engine didn't serve, which is true if the engine was loading that bucket. isKnown is
+	// false before the first check.
 	unready map[string]bool
 	isKnown bool
 	// hasReconnected means that a connection has ended since that check, and that the next
@@ -89,9 +93,10 @@ type restartDetector struct {
 	hasReconnected bool
 }
 
-// observe takes in a check of the buckets, and reports whether that check shows such a restart.
-// While an engine runs, a bucket only goes from missing to loading to served. So a step back means
-// that the engine has restarted.
+// observe takes in a check of the buckets, and reports whether the check shows that the engine has
+// restarted without refusing a connection. While an engine runs, each bucket's state only advances:
+// from missing to loading, and from loading to served. So a bucket that is back in an earlier state
+// means that the engine has restarted.
 func (d *restartDetector) observe(unready map[string]bool) (hasRestarted bool) {
 	before := *d
 	*d = restartDetector{unready: unready, isKnown: true}

@@ -15,8 +15,9 @@ type Ephemeral struct {
 	// Above HighWatermark, a cache evicts documents down to LowWatermark. Both are percentages of
 	// the quota, and 0 unless the bucket is a cache.
 	LowWatermark, HighWatermark int
-	// Unevictable is the usage that a cache would have after an eviction. Engines only evict from
-	// active copies, and only until those fit into their share of the low watermark.
+	// Unevictable is the memory that a cache would still use after it has evicted all that it can.
+	// Engines only evict from active copies, and stop once those copies fit into their share of the
+	// low watermark.
 	Unevictable uint64
 	// Pinned is the estimated memory that a cache can't free because of durable writes. An engine
 	// keeps the prepare of a completed write for as long as it would keep a tombstone, and doesn't
@@ -49,9 +50,10 @@ func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 		return number("vb_active_"+name) + number("vb_replica_"+name) + number("vb_pending_"+name)
 	}
 	tombstones := inAllCopies("seqlist_deleted_count")
-	// No statistic counts the prepares, so take the entries of the seqno lists that are neither
-	// documents, tombstones nor stale. That remainder also includes the events of collections. Cap
-	// it at the number of completed durable writes, so that a bucket without any has no prepares.
+	// No statistic counts the prepares, so estimate them as the entries of the seqno lists that are
+	// neither documents, tombstones nor stale. The estimate is too high, because it includes the
+	// system events of collections. So cap it at the number of completed durable writes, which
+	// makes it 0 for a bucket without durable writes.
 	entries := inAllCopies("seqlist_count")
 	prepares := entries - min(entries, m.Items+tombstones+inAllCopies("seqlist_stale_count"))
 	prepares = min(prepares, inAllCopies("sync_write_committed_count")+inAllCopies("sync_write_aborted_count"))

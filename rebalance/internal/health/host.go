@@ -60,8 +60,9 @@ type reading struct {
 	asked, answered time.Time
 }
 
-// clockOffset returns the smallest offset that explains the reading, so that a slow answer is never
-// taken for a wrong clock.
+// clockOffset returns how far the machine's clock is ahead of the manager's. The agent may have
+// read its clock at any time between the request and the answer. clockOffset returns the smallest
+// offset that fits that interval, so that a slow answer is never taken for a wrong clock.
 func (r reading) clockOffset() time.Duration {
 	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
 }
@@ -74,8 +75,9 @@ func (r reading) hasFewFiles() bool {
 	return r.ProblemKind == hoststat.FewFiles
 }
 
-// DiskSpace returns the file system of the node's buckets that has the least room, or that of the
-// engine's folder if the node has no buckets. Its Size is 0 if only the free space is known.
+// DiskSpace returns the file system with the least room among those that hold the node's buckets.
+// If the node has no buckets, it returns the file system of the engine's folder. The result's Size
+// is 0 if only the free space is known.
 func (n Node) DiskSpace() (space hoststat.Space, known bool) {
 	if n.DiskFreeKnown {
 		return hoststat.Space{Size: n.DiskSize, Free: n.DiskFree}, true

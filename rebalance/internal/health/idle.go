@@ -41,9 +41,10 @@ type usageReader struct {
 	last map[string]usageReading
 	// count is the number of readings so far.
 	count uint64
-	// others is the part of the engine's total request count that the buckets' last readings don't
-	// account for, such as the requests to deleted buckets. If that part is the same at the next
-	// check, no idle bucket has had a request.
+	// others is the engine's total request count, minus the counts in the last readings of all
+	// buckets. This remainder includes, for example, the requests to buckets that have been
+	// deleted. A request to an idle bucket that isn't read would raise it. So if the remainder is
+	// the same at the next check, no idle bucket has had a request.
 	others uint64
 }
 
@@ -55,7 +56,8 @@ type usageReading struct {
 	// requests counts the reads and writes of clients in the bucket, and allRequests
 	// those in all buckets.
 	requests, allRequests uint64
-	// idle means that nothing has happened since the reading before, and that nothing is wrong.
+	// idle means that nothing has happened in the bucket since its usage was previously read, and
+	// that the bucket has no problem.
 	idle bool
 	// since is the result of [IdleSince] just before the reading.
 	since time.Time

@@ -17,9 +17,10 @@ import (
 const (
 	// maxInterval is the longest time between two checks of a node that answers.
 	maxInterval = time.Second
-	// minBackoff is the time between two attempts to connect. It doubles up to maxBackoff, unless
-	// the connection is refused. If the node refuses the login, it doubles up to maxLoginBackoff,
-	// because the password must be changed first, and each attempt is expensive for the node.
+	// minBackoff is the initial time between two attempts to connect. After a failed attempt, the
+	// time doubles up to maxBackoff, but it doesn't grow if the connection was refused. If the node
+	// refuses the login, the time doubles up to maxLoginBackoff, because no attempt can succeed
+	// until the password is changed, and each attempt is expensive for the node.
 	minBackoff      = 250 * time.Millisecond
 	maxBackoff      = time.Second
 	maxLoginBackoff = 10 * time.Second
@@ -30,8 +31,8 @@ const (
 	// many start at once in large clusters.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
-	// bucketDelay schedules the bucket checks just after the polls of the copies, which have the
-	// same interval and show which buckets are idle.
+	// bucketDelay makes the bucket checks run just after the polls of the vbucket copies. Those
+	// polls have the same interval, and their fresh results tell the checks which buckets are idle.
 	bucketDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take
 	// a moment to load.
@@ -62,8 +63,8 @@ type node struct {
 	// connected means that there is a connection for health checks. since is when it was opened.
 	connected bool
 	since     time.Time
-	// asking means that a check, or an attempt to connect, is in progress. asked is when the first
-	// check or attempt since the node's last answer began.
+	// The field asking means that a check, or an attempt to connect, is in progress. The field
+	// asked is when the first check or attempt since the node's last answer began.
 	asking bool
 	asked  time.Time
 	// heard is when the node last sent a byte on any connection.
@@ -165,7 +166,8 @@ func (m *machine) ask(now time.Time) (effects []effect) {
 			away = append(away, n)
 		}
 	}
-	// Start with those that have waited longest, so that many dead nodes do not hold up the others.
+	// Start with the nodes whose attempts to connect have been due for longest, so that many dead
+	// nodes do not hold up the others.
 	slices.SortStableFunc(away, func(a, b *node) int { return a.next.Compare(b.next) })
 	for _, n := range away[:min(len(away), maxConnecting)] {
 		begin(n)
@@ -203,9 +205,10 @@ func (m *machine) inspect(now time.Time) (effects []effect) {
 	return effects
 }
 
-// discountSuspension discounts time in which the manager itself was suspended, because it could not
-// receive anything then. Call it before handling any other input, because requests that have timed
-// out meanwhile may fail before the next tick.
+// discountSuspension keeps time in which the manager itself was suspended from counting as silence
+// of the nodes, since the manager could not receive anything then. Call it before handling any
+// other input, because requests that have timed out during the suspension may fail before the next
+// tick.
 func (m *machine) discountSuspension(now time.Time) {
 	if gap := now.Sub(m.running); !m.running.IsZero() && gap > m.frozen/2 {
 		for _, n := range m.nodes {
@@ -286,9 +289,9 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 }
 
 // handleDisconnect handles the end of a connection. Only the next attempt to connect reveals the
-// cause. That attempt starts at once, unless the connection was very short-lived. Any delay has to
-// be short too: an engine that has crashed may soon be back and repaired, and its crash would then
-// go unnoticed.
+// cause. That attempt starts at once, unless the connection was very short-lived. Even then the
+// delay has to be short: an engine that has crashed may soon be back and repaired, and its crash
+// would then go unnoticed.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -328,8 +331,9 @@ func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []
 	return m.updateState(n, now)
 }
 
-// handleInspection handles the result of a check of the buckets. found maps each bucket that the
-// node does not serve to whether the node is loading it. usage is nil if it was not requested.
+// handleInspection handles the result of a check of the buckets. The map found has an entry for
+// each bucket that the node does not serve, which is true if the node is loading that bucket. usage
+// is nil if it was not requested.
 func (m *machine) handleInspection(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]

@@ -126,8 +126,8 @@ func (m *Monitor) FreeDisk(node, bucket string) *uint64 {
 	return m.usage[node][bucket].Disk.Free
 }
 
-// LastHeard returns when a node last sent something, if it is up, or went from up to [Node.Gone].
-// Otherwise it returns zero.
+// LastHeard returns when a node last sent something. The result is zero unless the node is up, or
+// has gone directly from being up to being [Node.Gone].
 func (m *Monitor) LastHeard(name string) time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -411,8 +411,9 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 	})
 }
 
-// formerUsage returns the usage of the buckets that a failed-over node still has. The node's memory
-// never counts as full, because only the rebalance that brings the node back can free memory there.
+// formerUsage returns the usage of the buckets that a failed-over node still has. It never reports
+// the node's memory as full. Only the rebalance that brings the node back can free memory there, so
+// a lack of memory must not keep the node out.
 func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
 	unready, err := connection.Unready(ctx, buckets)
 	if err != nil {

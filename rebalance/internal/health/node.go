@@ -41,8 +41,8 @@ type Node struct {
 	DiskWasFull bool
 	// Refuses is the reason why a bucket can't admit clients until it is reloaded, or "".
 	Refuses string
-	// Stalled is for how long the node has written none of its unpersisted changes to disk. It is 0
-	// until that has lasted for a minute.
+	// Stalled is how long the node has had unpersisted changes without writing any of them to disk.
+	// It is 0 until that has lasted for a minute.
 	Stalled time.Duration
 	// CrashingSince is the time of the engine's first crash while it is in a crash loop, or zero.
 	CrashingSince time.Time

@@ -16,14 +16,16 @@ import (
 
 const (
 	// stallTimeout is how long a node may have unpersisted changes while none of its copies
-	// persists anything. A slow disk stays below that, because it finishes a flush now and then.
+	// persists anything. A disk that is merely slow doesn't reach this timeout, because it finishes
+	// a flush now and then.
 	stallTimeout = time.Minute
 	// unpersistedWarning is the age of an unpersisted change that causes a warning.
 	unpersistedWarning = 5 * time.Minute
 	// pollLifetime is how long a poll counts as current. After a longer gap, nothing is known about
-	// what the node did meanwhile, so the times start again.
+	// what the node did meanwhile, so the ages of unpersisted changes are counted afresh.
 	pollLifetime = 10 * time.Second
-	// A copy that is behind gets a new mark after markInterval, up to maxMarks.
+	// A copy that has unpersisted changes gets a new [mark] every markInterval, until it has
+	// maxMarks of them.
 	markInterval = 15 * time.Second
 	maxMarks     = 64
 )
@@ -163,9 +165,9 @@ func (m *Monitor) IsPersisting(node string) bool {
 // stalled returns the new value of [Node].Stalled. The argument usage is from the latest check of
 // the node's buckets, and is nil if that check didn't ask for it.
 //
-// A node that has been failed over isn't polled any more. It keeps its problem until its engine has
-// restarted, or has written its changes. Otherwise the node would look healthy and be added back,
-// and its return would wait for its disk.
+// A node that has been failed over isn't polled any more. If it was stalled, it keeps counting as
+// stalled until its engine has restarted, or has written its changes. Otherwise the node would look
+// healthy and be added back, and its return would then hang, waiting for its disk.
 func (m *Monitor) stalled(n *node, usage map[string]Usage, now time.Time) time.Duration {
 	switch stalled, isPolled := m.stalledInPolls(n, now); {
 	case stalled >= stallTimeout:
@@ -188,7 +190,8 @@ func (m *Monitor) stalledInPolls(n *node, now time.Time) (stalled time.Duration,
 	return current.stalled(), len(current) > 0
 }
 
-// mayHaveUnwritten reports whether a node's usage fails to show that all its changes are on disk.
+// mayHaveUnwritten reports whether a node may have changes that aren't on disk. That is assumed
+// unless its usage statistics show that all changes have been written.
 func (m *Monitor) mayHaveUnwritten(node string, usage map[string]Usage) bool {
 	for _, u := range usage {
 		if u.Disk.Unwritten > 0 {

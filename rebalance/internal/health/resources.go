@@ -77,7 +77,7 @@ type Memory struct {
 	// Documents is the memory of documents, replicas included, that can't be ejected. Items is the
 	// number of documents.
 	Documents, Items uint64
-	// Ejects is the kind of data that the node ejects from memory to make room.
+	// Ejects says which kind of data the node ejects from memory to make room.
 	Ejects Ejection
 	// Accepted grows with each change to an active copy. Refused counts the requests that failed
 	// for lack of memory, including reads from disk and changes from replications.
@@ -230,8 +230,8 @@ func (s statistics) usage() (u Usage, err error) {
 		u.Memory.Attempted = new(number("cmd_mutation"))
 	}
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
-	// A compaction can fail on a disk that still takes writes, because it needs room
-	// for a whole file.
+	// Don't count failed compactions as failed writes. A compaction needs room for a whole file, so
+	// it can fail on a disk that still takes writes.
 	failed := number("ep_data_write_failed")
 	u.Disk.Failures, u.Disk.FailedReads = failed-min(failed, number("ep_compaction_failed")), number("ep_data_read_failed")
 	u.Disk.Unwritten = number("ep_queue_size")

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A node can answer every health check and still be of no use to clients. Engines only show that in
-// counters, so these are compared from one check to the next.
+// A node can answer every health check and still be of no use to clients. The only sign of that is
+// in the engine's counters, so this file compares the counters from one check to the next.
 
 const (
 	// failureWindow is how long a failed read or write counts as a problem. Engines retry writes
@@ -28,7 +28,8 @@ const (
 type failureCounters struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
-	// refusingSince is the time of the first of the checks in a row that found traffic disabled.
+	// refusingSince is when a check first found the bucket's traffic disabled, provided that every
+	// check since has found the same.
 	refusingSince time.Time
 	// staysAbove means that the bucket has been above its memory limit at the last two checks, and
 	// has accepted no write in between.
@@ -68,9 +69,9 @@ func (c failureCounters) after(u Usage, now time.Time) failureCounters {
 
 func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
 
-// isOutOfMemory reports whether the bucket has no memory for writes. Being above the limit is not
-// enough for a bucket that ejects documents, which often exceeds its limit briefly, even under a
-// read-only load.
+// isOutOfMemory reports whether the bucket has no memory for writes. A bucket that ejects documents
+// doesn't count as out of memory just because it is above its limit. Such a bucket often exceeds
+// the limit briefly, even under a read-only load.
 func (c failureCounters) isOutOfMemory() bool {
 	return c.staysAbove || (c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full))
 }

@@ -108,7 +108,8 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
 	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
 		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
-		// Each crash of another node may cost the majority, or a copy that the failover needs.
+		// A problem on another node can get in the way of the failover: each crash there may cost
+		// the majority, or a copy that the failover needs.
 		interferes := func(m cluster.Member) bool {
 			return m.Membership == cluster.Active && !slices.Contains(down, m.Name) && !healthOf(m.Name).CrashingSince.IsZero()
 		}
@@ -130,9 +131,10 @@ func evadesFailover(n health.Node, after time.Duration) bool {
 	return time.Since(n.CrashingSince) > after
 }
 
-// startOrFailOver advises starting the nodes in down, or failing them over. It doesn't suggest a
-// failover if a node may still serve clients and the nodes that would take over are in unpolled:
-// the failover could stop halfway, and take working vbuckets offline.
+// startOrFailOver advises starting the nodes in down, or failing them over. The argument unpolled
+// lists the nodes that are up, but don't answer in time. No failover is suggested if a node in down
+// may still serve clients, and the nodes that would take over from it are in unpolled. Such a
+// failover could stop halfway, and take working vbuckets offline.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
 	var mayServe, slow []string
 	for _, n := range statuses {
@@ -181,8 +183,8 @@ func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []clust
 	return nil
 }
 
-// lacksAgent reports whether a node's agent is disconnected or its name unresolved, which explains
-// a missed poll better than a slow link does.
+// lacksAgent reports whether a node's agent is disconnected, or the node's name can't be resolved.
+// Either is a more likely cause of a missed poll than a slow link is.
 func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
 	return slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
 		return n.Node == node && (n.Problem == cluster.NodeUnresolved || (n.Agent != nil && n.Agent.State != cluster.AgentConnected))
@@ -282,16 +284,16 @@ func adviceForMissingCopies(
 // plans describes the work that the manager or an operator has already decided on. Advice must not
 // cancel it.
 type plans struct {
-	// awaited are the nodes that the manager will add back. unhealthy is the subset that needs a
-	// repair first.
+	// The field awaited lists the nodes that the manager will add back. The field unhealthy lists
+	// those of them that have to be repaired first.
 	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
 	// halfBack means that a node was added back, but needs an operator to rejoin its
 	// remaining buckets.
 	halfBack bool
-	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while
-	// the cluster may need these nodes.
+	// The field leaving lists the nodes that are being removed, and the field finish is the advice
+	// that completes their removal. Both are nil while the cluster may still need these nodes.
 	leaving []string
 	finish  []cluster.Remedy
 }

@@ -54,8 +54,9 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 }
 
 // connectionWarnings returns the warnings about the ports for clients, and about the certificates
-// that agents report. A certificate that a port presents only gets the warning about that port, and
-// a certificate that several settings of an agent depend on only gets one warning for that agent.
+// that agents report. It avoids duplicates in two ways. If a port presents a certificate, only the
+// warning about that port mentions the certificate. And if several settings of an agent depend on
+// one certificate, that agent gets a single warning.
 func (in *Inspector) connectionWarnings(members []cluster.Member) []cluster.NodeWarning {
 	ports := in.ClientCheck()
 	warnings, onPorts := slices.Clone(ports.Warnings), map[string]bool{}
@@ -98,7 +99,8 @@ func adviceForClients(problems []cluster.HealthProblem) (cures []cluster.Remedy)
 	return cures
 }
 
-// adviceForStalledDisks says how to save what the nodes that don't write to disk have in memory.
+// adviceForStalledDisks gives advice for nodes that have stopped writing to disk. The advice says
+// how to save the changes that those nodes only have in memory.
 func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures []cluster.Remedy) {
 	// A vbucket that an unsafe failover has lost is in no chain, but its former node still has it.
 	hasLostVBuckets := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool {

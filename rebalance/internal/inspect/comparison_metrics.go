@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Descriptions of the metrics of the background comparison. They are missing while it is off,
-// unless there are findings.
+// Descriptions of the metrics of the background comparison. These metrics aren't exported while the
+// comparison is turned off, unless differences or damage are on record.
 var (
 	differingDesc = newDesc("shearpin_verify_differing_vbuckets",
 		"VBuckets whose copy on the node has different documents than another copy.", "bucket", "node")

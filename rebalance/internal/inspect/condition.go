@@ -48,7 +48,7 @@ var (
 const collectTimeout = 5 * time.Second
 
 // collectBuckets collects the metrics of the buckets. It fails the scrape if the store can't be
-// read, because missing series would resolve alerts.
+// read, because leaving out the series instead would make firing alerts look resolved.
 func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), collectTimeout)
 	defer cancel()

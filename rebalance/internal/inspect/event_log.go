@@ -47,8 +47,8 @@ func (l *eventLog) add(e cluster.LoggedEvent) {
 	}
 }
 
-// Since returns the retained events after number seq, oldest first. appended is closed when there
-// are more.
+// Since returns the retained events after number seq, oldest first. The returned channel is closed
+// when there are more events.
 func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, appended <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -120,9 +120,10 @@ func New(p Parts, events int) *Inspector {
 	return in
 }
 
-// observer keeps the event log and the metrics subscribed as long as it runs. It gets no messages:
-// events are recorded right when they are published, so none is lost and nothing waits. It is not
-// supervised and cannot make anything fail.
+// observer is a process that keeps the event log and the metrics subscribed to events for as long
+// as it runs. The events don't go through its mailbox: they are recorded right when they are
+// published, so none is lost and nothing waits. The process is not supervised, and cannot make
+// anything fail.
 type observer struct{ actors.Base }
 
 // Observe starts to record the cluster's events.

@@ -102,8 +102,8 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// Two kinds of hold don't count: the nodes that the janitor was waiting for are up or
-			// failed over by now, and lost vbuckets already show in the map.
+			// Don't report two kinds of held vbucket. One was waiting for nodes that are up or
+			// failed over by now. The other is a lost vbucket, which already shows in the map.
 			kind := cluster.KindOfHold(why)
 			held = held || (kind != cluster.HeldWaiting && kind != cluster.HeldLost)
 			waited = waited || kind == cluster.HeldWaiting
@@ -117,8 +117,9 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
-			// Until the janitor has seen the nodes that have just returned, the known losses are
-			// outdated, and the failover may be refused. Adding the node back works meanwhile.
+			// Until the janitor has seen the nodes that have just returned, the manager's knowledge
+			// of what a failover would lose is outdated, so a failover may be refused. Adding the
+			// node back works during that time too.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false

@@ -7,7 +7,7 @@
 // But each repair waits at most a second for the previous one, so that a hung connection in one
 // bucket doesn't keep clients out of the others. If a replication hasn't connected within 3 s, the
 // run reports that, and the replication keeps trying in the background. A run that a command has
-// requested waits 13 s instead.
+// requested waits 13 s for the replication, instead of 3 s.
 //
 // # Rules
 //
@@ -67,6 +67,7 @@
 // If no copy of a vbucket is known to be in sync after a restart, the best copy becomes active, and
 // a possible loss is reported. Sometimes nothing was lost, but the manager can't prove that. One
 // case is an empty bucket, which looks the same as a bucket that has lost its first writes. Another
-// is a clean stop that can't be told from a crash: a stop during a takeover, within 2 s of moving
-// data, or without any write since an earlier crash.
+// is a clean stop that can't be told from a crash. That applies if the engine stopped during a
+// takeover, if it stopped within 2 s of moving data, or if it has had no write since an earlier
+// crash.
 package janitor

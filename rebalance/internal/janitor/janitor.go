@@ -34,9 +34,9 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
-	// TotalSave means that the user has set Limits.Apply. That limit is then the timeout for a
-	// whole save of diverged changes. Otherwise it only limits how long a save may make no
-	// progress.
+	// TotalSave means that the user has set Limits.Apply. If so, Limits.Apply is the timeout for a
+	// whole save of diverged changes. If the user hasn't set it, Limits.Apply only limits how long
+	// a save may go without progress.
 	TotalSave bool
 
 	Staleness *nodes.Staleness
@@ -112,7 +112,8 @@ type process struct {
 	queue []queuedRequest
 	// from is the caller that is waiting for the current run.
 	from *actors.From
-	// cancel ends the current run, and interrupts are the callers waiting for it to end.
+	// cancel ends the current run. The field interrupts has the callers that are waiting for the
+	// run to end.
 	cancel     context.CancelFunc
 	interrupts []actors.From
 	// skipWait ends the current run's wait for unresponsive failed-over nodes.
@@ -266,8 +267,8 @@ func (p *process) next(c *actors.Context) {
 	})
 }
 
-// run does the work of one run. When the context waiting ends, it stops waiting for unresponsive
-// failed-over nodes.
+// run does the work of one janitor run. The argument waiting is a second context: when it ends, the
+// run stops waiting for unresponsive failed-over nodes, but otherwise continues.
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
 	// The failed-over nodes whose engines have stopped are left out. Their agents back off before
@@ -322,8 +323,9 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded {
-		// This run makes no check that it could share with the other buckets. So wait now, and let
-		// the repair begin with the latest document.
+		// This run doesn't begin with a check that could be batched with the checks of other
+		// buckets. So wait for this bucket's turn now, and let the repair begin with the latest
+		// document.
 		awaitStart()
 	}
 	if request.Unattended {
@@ -437,8 +439,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
-	// This catches up on the raises of the maximum TTL so far. Later raises reach the new
-	// servers like all others.
+	// Bring the joining nodes up to date with any earlier raises of the maximum TTL. Later raises
+	// are sent to them as to any other server.
 	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil {
 		return err
 	}
@@ -446,8 +448,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 }
 
 // shareManifest sends the collections manifest to the given servers. It only fails if one of the
-// joining nodes doesn't receive the manifest. Such a node may have an outdated manifest of its own,
-// which would count as one of the bucket's once the node had joined.
+// joining nodes doesn't receive the manifest. Such a node may have an outdated manifest of its own.
+// Once the node had joined, that manifest would be taken for a valid manifest of the bucket.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {

@@ -26,8 +26,9 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
 	if errors.As(held, new(*cluster.HalfBuilt)) {
-		// Promoting a half-built copy may lose documents for good. After a conflict, the other
-		// copies keep the changes that the promoted copy lacks, but here no copy has them.
+		// Record a possible loss, because promoting a half-built copy may lose documents for good.
+		// After a conflict between copies, the other copies keep the changes that the promoted copy
+		// lacks, but in this case no copy has those changes.
 		doc, err := j.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return err
@@ -99,8 +100,8 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 		return err
 	}
 	token := workercmd.Token{Epoch: epoch, Owner: "promotion"}
-	// Withdraw any consent to discard the copies on other nodes: this promotion changes which data
-	// would be lost with them.
+	// Withdraw any consent to discard the copies on other nodes. The operator gave that consent
+	// before this promotion, which changes what data would be lost with those copies.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}
@@ -132,7 +133,8 @@ func candidates(held error) (nodes []string) {
 	return nodes
 }
 
-// currentHold runs the janitor on a bucket, and returns why a vbucket is held.
+// currentHold runs the janitor on a bucket. Its first result is why the janitor holds the vbucket,
+// which means leaving it unrepaired, or nil if it doesn't.
 func (j *Janitor) currentHold(ctx context.Context, bucket string, vb uint16) (held, err error) {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 
 // If an engine loads a bucket while its disk is full, that bucket refuses clients until it is
 // loaded again. So the janitor unloads the bucket once the disk has room. The bucket is then loaded
-// in the same way as after a restart of the engine. Normally the watcher does that at once. On a
-// failed-over node, it is part of the node's return.
+// in the same way as after a restart of the engine. Normally the watcher loads it at once. On a
+// failed-over node, the bucket is only loaded as part of the node's return.
 //
 // An incarnation is one load of a bucket on a node.
 
@@ -28,8 +28,9 @@ const (
 	roomPerVBucket = 8 << 10
 )
 
-// reloadRefused periodically unloads the incarnations that have refused to admit clients, until ctx
-// ends. It is independent of the janitor's runs, which may be rare.
+// reloadRefused periodically unloads the buckets that have refused to admit clients, so that they
+// are loaded again. It returns when ctx ends. It is independent of the janitor's runs, which may be
+// rare.
 func (p *process) reloadRefused(ctx context.Context) {
 	var due map[[2]string]time.Time // the next attempt, by bucket and node
 	for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), insync.WatchInterval, 0))) {

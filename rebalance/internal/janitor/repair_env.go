@@ -65,8 +65,8 @@ func (w repairWorkers) WritesFail(node string) bool {
 }
 
 func (w repairWorkers) LastHeard(node string) time.Time {
-	// A slow node doesn't answer the manager, but other nodes receive traffic from it, so it may
-	// still accept writes.
+	// A slow node doesn't answer the manager, but other nodes receive traffic from it. It may still
+	// be accepting writes, so treat it as if it had just been heard from.
 	if w.parts.Health.Node(node).Problem == cluster.NodeSlow {
 		return time.Now()
 	}

@@ -50,8 +50,8 @@ func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, v
 		return err
 	}
 	p := j.Parts
-	// Commands to workers are checked by the guard on their way. This request isn't one, so it
-	// has to be checked here.
+	// The guard checks every command on its way to a worker. This request doesn't go to a worker,
+	// so it has to be passed through the guard here.
 	if err := p.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil {
 		return err
 	}

@@ -27,10 +27,11 @@ type saver struct{ parts *Parts }
 // diverged copies that are being saved, or have been.
 //
 // If the store is restored from an older copy, it may have outdated marks. These are harmless: a
-// mark only applies while the vbucket's copy has the same high seqno, and only counts as saved on
-// the same branch. The store may also lack later marks, and those changes are then saved again. But
-// a copy whose save was interrupted is still a replica, and without its mark it may be deleted
-// unsaved.
+// mark only applies while the vbucket's copy still has the high seqno in the mark, and the copy
+// only counts as saved if it is also on the mark's history branch. The store may also lack later
+// marks, and those changes are then saved again. One risk remains: a copy whose save was
+// interrupted is still a replica, and if its mark is missing, the copy may be deleted without
+// having been saved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }

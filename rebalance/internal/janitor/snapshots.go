@@ -16,7 +16,8 @@ import (
 // may be moving. A failure only wastes disk space until the next run, and is no reason to refuse a
 // rebalance.
 func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
-	// The bucket's Copy setting isn't checked, because it may have changed since the moves.
+	// Clean up even if the bucket's Copy setting doesn't ask for file copies now, because the
+	// setting may have changed since the moves.
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction {
 		return
 	}

@@ -143,8 +143,8 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	}
 	doc, err := b.Buckets.Create(ctx, store.BucketDoc{
 		Name: config.Name, UUID: published.UUID, VBuckets: size, Replicas: config.Replicas, Servers: []string{node},
-		// No empty slots for the missing replicas: they would count towards the majority, and block
-		// durable writes.
+		// Don't give the chains empty slots for the missing replicas. Empty slots would count
+		// towards the size of the majority, and so block durable writes.
 		Map:     slices.Repeat(vbmap.Map{{node}}, size).Clone(),
 		Clients: b.Publisher.Clients(ctx, config.Name, nil, []string{node}),
 	})
@@ -218,8 +218,9 @@ func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 	return nil
 }
 
-// TakeOrConfigure handles a request to create a bucket that already exists, either as a standalone
-// bucket on a node, or in the cluster, perhaps because the janitor has just taken it over.
+// TakeOrConfigure handles a request to create a bucket that already exists. The bucket may exist as
+// a standalone bucket on a node. It may also exist in the cluster, perhaps because the janitor has
+// just taken it over.
 func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

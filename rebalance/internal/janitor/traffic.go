@@ -2,9 +2,10 @@ package janitor
 
 import "context"
 
-// forgetAdmissions replaces the workers of those servers whose traffic somebody else has disabled.
-// A worker remembers that its engine has admitted clients, because asking for that is expensive.
-// Its successor asks again, so the run that follows enables traffic as it would after a restart.
+// forgetAdmissions replaces the bucket's worker on each server where somebody other than the
+// manager has disabled traffic. A worker caches the fact that its engine admits clients, because
+// asking the engine is expensive, so the old worker wouldn't notice the change. The new worker asks
+// again, so the janitor run that follows enables traffic as it would after a restart.
 //
 // Only a run on an operator's command does this, since traffic may have been disabled on purpose.
 func (p *process) forgetAdmissions(ctx context.Context, bucket string) {

@@ -81,8 +81,9 @@ func (j *Janitor) watch(ctx context.Context) error {
 // disks.
 func (j *Janitor) recordPersistence(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time) {
 	if config, err := j.Creator.Config(ctx, bucket); err != nil || config.Kind == cluster.Ephemeral {
-		// An ephemeral bucket has no disk. An error needn't be reported here: either the bucket has
-		// been deleted, or the store fails, which the poll reports itself.
+		// An ephemeral bucket has no disk, so there is nothing to record. An error in reading the
+		// bucket's settings needn't be reported here. Either the bucket has been deleted, or the
+		// store is failing, and the poll reports a failing store itself.
 		return
 	}
 	for node, answer := range answers {

@@ -17,7 +17,8 @@ import (
 type Machine struct {
 	// stuckAfter is how long a rebalance may go without progress before it counts as stuck.
 	stuckAfter time.Duration
-	// paused means that moves are held back on purpose, stopping that no more will start.
+	// The field paused means that moves are held back on purpose. The field stopping means that no
+	// more moves will start.
 	paused, stopping bool
 	// buckets is the number of buckets, 0 until it is known.
 	buckets int
@@ -363,8 +364,8 @@ func (m *Machine) estimate(now time.Time) (rate cluster.Rate, remaining time.Dur
 }
 
 // throttledEstimate estimates the bucket's remaining time at the throttle's byte rate, if the moves
-// so far show how many bytes are left. Their measured rate is no guide, because it may have been
-// far above the limit.
+// so far show how many bytes are left. It doesn't use the measured rate of those moves, because
+// that rate may have been far above the throttle's limit.
 func (m *Machine) throttledEstimate() (remaining time.Duration, known bool) {
 	work := float64(m.before.done) + m.workDone()
 	if m.Throttle.BytesPerSecond == 0 || m.carried == 0 || work < 1 {

@@ -32,8 +32,8 @@ type moveProgress struct {
 type copyProgress struct {
 	node  string
 	items itemCount
-	// least is the lowest number of missing documents that the producer has reported. heard means
-	// that the producer has reported a number at all.
+	// The field least is the lowest number of missing documents that the producer has reported. The
+	// field heard means that the producer has reported a number at all.
 	least uint64
 	heard bool
 	// by, fileBytes and noFiles are as in [cluster.CopyReport].

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Collections has the seqno at which each collection of a copy was created or last flushed, by its
-// number.
+// Collections maps the number of each collection in a copy to the seqno at which the collection was
+// created or last flushed.
 type Collections map[uint32]uint64
 
 // ParseCollections reads the statistics collections-details of a vbucket.

@@ -12,9 +12,9 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// Rev is only read for managers of earlier releases. Healthy copies can differ in it: when an
-	// engine prepares a durable delete, it raises the revision in the active's memory, and an abort
-	// doesn't undo that.
+	// Rev is the document's revision, which is only read for the sake of managers of earlier
+	// releases. Healthy copies can have different revisions: when an engine prepares a durable
+	// delete, it raises the revision in the active's memory, and an abort doesn't undo that.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
 	// Value is a hash of the document's value, or the hash of an empty value if values are not

@@ -26,9 +26,9 @@ type Expiries struct {
 // skew is measured by reading two clocks.
 const clockResolution = 3 * time.Second
 
-// maxStall is by how many seconds an engine's clock may be behind when the engine applies a maximum
-// TTL, so that the document expires that much too early. After a stall, an engine serves the
-// requests that have been waiting before it advances its clock.
+// maxStall is how many seconds an engine's clock may be behind when the engine applies a maximum
+// TTL. The document then expires that much too early. The clock can be behind because, after a
+// stall, an engine serves the requests that have been waiting before it advances its clock.
 const maxStall = 60
 
 // slack is how many seconds two engines' clocks may be apart.
@@ -36,9 +36,10 @@ func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Second
 
 func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
 
-// explain reports whether a difference can occur between healthy copies. It must only concern the
-// expiry, and one of three things must hold: the two expiries are as close as the clocks are, both
-// have passed, or the earlier expiry is no earlier than the collection's maximum TTL would make it.
+// explain reports whether a difference can occur between healthy copies. For that, the two versions
+// must differ only in their expiries, and one of three things must hold: the two expiries are as
+// close as the clocks are, both have passed, or the earlier expiry is no earlier than the
+// collection's maximum TTL would make it.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
 		return false

@@ -44,8 +44,8 @@ type Result struct {
 	// the replica, or 0 if there is none. ReplicaExpiry is the same for the replica.
 	ActiveExpiry, ReplicaExpiry int64
 
-	// open has the differences by the hash of their key, and overflow sums up those that didn't
-	// fit.
+	// The field open has the unresolved differences, by the hash of the document's key. The field
+	// overflow sums up the differences that didn't fit into that map.
 	open     map[uint64]mark
 	overflow [kinds]summary
 }
@@ -67,7 +67,7 @@ const (
 	kinds
 )
 
-// mark is the little that a comparison remembers of each [Difference].
+// mark is the compact summary that a comparison keeps of each [Difference].
 type mark struct {
 	seqno uint64
 	// expiry is the earlier of the two copies' expiries, or 0 if other fields differ too.

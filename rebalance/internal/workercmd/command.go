@@ -39,8 +39,8 @@ type Ahead struct {
 type Token struct {
 	// Epoch is taken from the store by each rebalance and janitor run.
 	Epoch uint64 `json:"epoch"`
-	// Owner controls the vbucket's stream until it is released. If empty, the
-	// replication manager does.
+	// Owner controls the vbucket's stream until the stream is released. If Owner is empty, the
+	// replication manager controls the stream.
 	Owner string `json:"owner"`
 	// Load, if set, identifies the incarnation of the bucket that the command relies on, as in
 	// [Copies].Load. On any other incarnation, the worker refuses to set states or admit clients.
@@ -105,8 +105,8 @@ type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
 	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. If Resume is
-	// false, rollbacks are allowed on connections that have already refused a rollback, because the
-	// copies have been compared since.
+	// false, a rollback is allowed on a connection that has already refused one. That is safe
+	// because the manager has compared the copies since the refusal.
 	Resume bool `json:"resume,omitempty"`
 	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then
 	// are opened in the background, and don't count as a failure. Agents of earlier releases ignore
@@ -180,10 +180,11 @@ type Prepare struct {
 // epoch, since such a node is not prepared again.
 type EndReplications struct{}
 
-// Expel makes the node's own engine close its streams to consumers whose agents can't be reached,
-// because a takeover by such a consumer could still change the state of a copy on this node.
-// Ordinary replications reconnect by themselves. Expel needs no epoch, and is answered with
-// [Expelled] once no takeover by these consumers can change anything on this node.
+// Expel makes the node's own engine close its streams to the consumers whose agents can't be
+// reached. Otherwise a takeover by such a consumer could still change the state of a copy on this
+// node. Closing ordinary replications does no harm, because they reconnect by themselves. Expel
+// needs no epoch, and is answered with [Expelled] once no takeover by these consumers can change
+// anything on this node.
 type Expel struct {
 	Consumers []string `json:"consumers"`
 }
@@ -329,8 +330,8 @@ type Copies struct {
 	// loaded the bucket. It is empty if the agent runs release 0.6, or if the bucket was loaded
 	// under that release.
 	Load string `json:"load,omitempty"`
-	// Loaded holds the seqno that each active copy had in its file, where the engine reports it. It
-	// is only set until clients are admitted.
+	// Loaded holds the seqno that each active copy had in its file when the bucket was loaded, if
+	// the engine reports that. Loaded is only set while clients haven't been admitted yet.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
 	// Addr is the node's address at the time of the query. The manager sets it.
 	Addr string `json:"-"`
@@ -370,9 +371,9 @@ type Copy struct {
 }
 
 // LastDurable returns the seqno up to which the copy may have durable writes. This is normally
-// HighPrepared. The exception is a copy that has seen the commit or abort of a write that it hasn't
-// confirmed. Such a copy is waiting for its disk, as a replica does after a backfill, and any of
-// its changes may be durable.
+// HighPrepared. The exception is a copy that has received the commit or abort of a durable write
+// before it has acknowledged that write. Such a copy is waiting for its disk, as a replica does
+// after a backfill, and any of its changes may be durable.
 func (c Copy) LastDurable() uint64 {
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)

@@ -7,8 +7,8 @@ import "github.com/shearpin/shearpin/dcp/kv"
 type ReleaseFiles struct {
 	Token
 	VB uint16 `json:"vb"`
-	// MaxBytes, unless 0, also makes the command fail if the file of the node's own copy is larger,
-	// or can't be copied for another reason.
+	// If MaxBytes isn't 0, the command also checks the file of the node's own copy. It fails if
+	// that file is larger than MaxBytes, or can't be copied for another reason.
 	MaxBytes uint64 `json:"max_bytes,omitempty"`
 }
 

@@ -24,8 +24,8 @@ type Tail struct {
 	// Open means that To may not be the end of a snapshot, in which case the engine might never end
 	// the stream.
 	Open bool `json:"open,omitempty"`
-	// Whole means that the tail is all of a copy that an operator has given up. Unreadable parts
-	// are then skipped. Since 1.0.
+	// Whole means that the tail is an entire copy, which an operator has decided to discard.
+	// Unreadable parts are then skipped. Release 1.0 added this field.
 	Whole bool `json:"whole,omitempty"`
 }
 
@@ -36,11 +36,12 @@ type Saved struct {
 	Machine string `json:"machine,omitempty"`
 	Folder  string `json:"folder,omitempty"`
 	Changes int    `json:"changes,omitempty"`
-	// Partial means that unreadable parts were skipped. Pruned counts the documents that
-	// [Save].Prune has deleted, and is nil if it was ignored. Since 1.0.
+	// Partial means that unreadable parts were skipped. Pruned counts the documents that were
+	// deleted because of [Save].Prune, and is nil if the agent has ignored that field. Release 1.0
+	// added Partial and Pruned.
 	Partial bool `json:"partial,omitempty"`
 	Pruned  *int `json:"pruned,omitempty"`
-	// Keys has the files with the keys of those documents, by SCOPE.COLLECTION. They are in Folder.
-	// Since 1.1.
+	// Keys maps each SCOPE.COLLECTION to the file that lists the keys of its pruned documents. The
+	// files are in Folder. Release 1.1 added this field.
 	Keys map[string]string `json:"keys,omitempty"`
 }

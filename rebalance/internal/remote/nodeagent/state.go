@@ -97,8 +97,8 @@ func openState(path, node string) (*stateFile, error) {
 }
 
 func (s *stateFile) open() error {
-	// If file locks are unavailable, the only sign of a second agent is that nodes close the first
-	// agent's connections.
+	// If the file system has no locks, carry on without one. A second agent for this node then
+	// isn't refused, and only shows when engines close the first agent's connections.
 	if err := filelock.Try(s.file, ErrStateInUse); err != nil && !errors.Is(err, filelock.ErrNoLocks) {
 		return err
 	}

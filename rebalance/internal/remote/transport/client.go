@@ -80,8 +80,8 @@ type connection struct {
 	// handshake.
 	refused atomic.Pointer[RefusedError]
 
-	// waiting counts the unanswered requests. retired means that no new requests are sent on this
-	// connection. roundTripper.mu guards both.
+	// The field waiting counts the unanswered requests. The field retired means that no new
+	// requests are sent on this connection. Both are guarded by roundTripper.mu.
 	waiting int
 	retired bool
 }
@@ -241,8 +241,8 @@ func withLikelyCause(err error) error {
 // connection. It is short, because the message has either arrived already or been lost.
 const alertTimeout = 100 * time.Millisecond
 
-// refusalWatcher wraps a connection to node's agent, and sets refused if the agent
-// sends a TLS alert.
+// refusalWatcher wraps a connection to node's agent, and records a refusal in the field refused if
+// the agent sends a TLS alert.
 type refusalWatcher struct {
 	net.Conn
 	node    string

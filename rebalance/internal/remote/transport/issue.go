@@ -37,8 +37,8 @@ type Pairs struct {
 	Mutual bool
 	// Valid is how long the certificates are valid, but never longer than the CA.
 	Valid time.Duration
-	// Renew replaces existing certificates with new ones for the same keys. The key files are not
-	// needed for that. Otherwise existing certificates are kept.
+	// Renew replaces existing certificates with new ones for the same keys, which doesn't need the
+	// key files. If Renew is false, existing certificates are kept.
 	Renew bool
 }
 
@@ -126,8 +126,8 @@ func (i *issuer) createAuthority() error {
 		return err
 	}
 	template := &x509.Certificate{
-		// A CA and its replacement are trusted together for a while, and some clients keep only one
-		// CA for each name.
+		// Give each CA a unique name by adding a random serial number. A CA and its replacement are
+		// trusted together for a while, and some clients keep only one CA for each name.
 		Subject:   pkix.Name{CommonName: "shearpin managers and agents", SerialNumber: rand.Text()},
 		NotBefore: i.now.Add(-clockSkew), NotAfter: i.now.Add(authorityLifetime),
 		KeyUsage: x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,

@@ -36,8 +36,8 @@ const maxConns = 64
 // maxHeader is the maximum size of a request's or response's header in bytes. Ours are small.
 const maxHeader = 16 << 10
 
-// handshakeTimeout is the timeout for opening a connection, including the TLS handshake. For an
-// agent it covers only the TLS handshake.
+// handshakeTimeout is the timeout for opening a connection, including the TLS handshake. On the
+// agent's side of the connection, the timeout covers only the TLS handshake.
 const handshakeTimeout = 5 * time.Second
 
 func protocol() (*http.HTTP2Config, *http.Protocols) {
@@ -86,8 +86,8 @@ func Server(h http.Handler, peers func() (*tls.Config, error)) *http.Server {
 	s := &http.Server{Handler: h, MaxHeaderBytes: maxHeader}
 	s.HTTP2, s.Protocols = protocol()
 	if peers != nil {
-		// This is also the timeout of the TLS handshake. Without TLS, some Go releases apply it to
-		// the whole connection.
+		// ReadHeaderTimeout is also the timeout of the TLS handshake. It is only set with TLS,
+		// because without TLS some Go releases apply it to the whole connection.
 		s.ReadHeaderTimeout = handshakeTimeout
 		s.Protocols.SetUnencryptedHTTP2(false)
 	}

@@ -13,9 +13,9 @@ import (
 )
 
 // packedCopies is a [workercmd.Copies] whose copies and streams are encoded as columns of varints.
-// Every bucket's copies are polled every two seconds, and several times in a failover; as JSON
-// objects they are ten times as large. If Columns is absent, nothing is packed and the embedded
-// value holds all the data.
+// As JSON objects they would be ten times as large. The size matters because every bucket's copies
+// are polled every two seconds, and several times in a failover. If Columns is absent, nothing is
+// packed and the embedded value holds all the data.
 type packedCopies struct {
 	workercmd.Copies
 	// Columns maps each column's name to its varints, one per row. As with JSON fields, unknown

@@ -15,8 +15,8 @@ import (
 type Request struct {
 	// Cluster is the cluster's UUID.
 	Cluster string `json:"cluster,omitempty"`
-	// Term is the sender's term. Manager is a random ID for each start of a manager, because
-	// managers on two copies of a store have the same term.
+	// Term is the sender's term. Manager is a random ID for each start of a manager, which tells
+	// apart managers that run on two copies of a store, and so have the same term.
 	Term    Term   `json:"term,omitzero"`
 	Manager string `json:"manager,omitempty"`
 	// Session is from [Welcome]. Instance is the agent process that the request was first sent to.
@@ -76,9 +76,9 @@ func NextID(id string) string { return id + "+" }
 type Answer struct {
 	Value json.RawMessage `json:"value,omitempty"`
 	Error *errdata.Data   `json:"error,omitempty"`
-	// Digest is the hash of a large value, or of packed copies. Unchanged means that it matches
-	// [Request].Known, and the value is left out: the states of 65 536 vbuckets take 13 MB, and are
-	// requested every few seconds.
+	// Digest is the hash of a large value, or of packed copies. Unchanged means that the digest
+	// matches [Request].Known, so the value is left out of the answer. That saves much traffic: the
+	// states of 65 536 vbuckets take 13 MB, and are requested every few seconds.
 	Digest    string `json:"digest,omitempty"`
 	Unchanged bool   `json:"unchanged,omitempty"`
 	// Event is the number of the last [Event] that preceded the answer. The manager must deliver
@@ -311,8 +311,8 @@ type Expect struct {
 // agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
-	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s, which is
-	// also what older agents wait.
+	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s. Older
+	// agents always wait 1.5 s.
 	Wait time.Duration `json:"wait,omitempty"`
 }
 
