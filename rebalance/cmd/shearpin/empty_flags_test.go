@@ -32,15 +32,18 @@ func TestEveryChangingCommandRefusesAnEmptyFlag(t *testing.T) {
 					continue
 				}
 				for _, words := range [][]string{{name, ""}, {name + "="}} {
-					before := production.touched.Load() + production.asked.Load()
-					_, stderr, status := enter(c.line, words...)
 					if name == "--reason" || slices.Contains(harmlessIfEmpty, c.name+" "+name) {
-						assert.NotContains(t, stderr, name, "%q", words)
+						t.Run(name, func(t *testing.T) { // with its own cluster, which a request may still reach later
+							newDecoy(t, "production", "1").enterFolder(t, false)
+							_, stderr, _ := enter(c.line, words...)
+							assert.NotContains(t, stderr, name, "%q", words)
+						})
 						continue
 					}
+					_, stderr, status := enter(c.line, words...)
 					assert.Equal(t, exitUsage, status, "%q", words)
 					assert.Contains(t, stderr, "shearpin: "+name, "%q", words)
-					assert.Equal(t, before, production.touched.Load()+production.asked.Load(), "%q has reached the cluster", words)
+					assert.Zero(t, production.touched.Load()+production.asked.Load(), "%q has reached the cluster", words)
 				}
 			}
 		})
@@ -69,7 +72,7 @@ func TestEmptyValuesThatAreHarmlessKeepWorking(t *testing.T) {
 		t.Setenv(name, "")
 	}
 	for _, words := range [][]string{
-		{"wait", "--idle", "--timeout=1s"},
+		{"wait", "--idle"},
 		{"status", "--config", ""},
 		{"plan", "--remove", ""},
 		{"janitor", "--reason", ""},

@@ -30,7 +30,7 @@ type sample struct {
 
 // sampleArguments are for the commands that need more than a 1 for each required argument.
 var sampleArguments = map[string]string{
-	"demo": "--help", "completion": "bash", "wait": "--idle --timeout 1ms", "explain": "orders 0", "verify": "orders",
+	"demo": "--help", "completion": "bash", "wait": "--idle", "explain": "orders 0", "verify": "orders",
 	"nodes add": "n3=127.0.0.1:1", "nodes edit": "n0 --weight 2", "nodes retire": "n0 --timeout 1s",
 	"buckets edit": "orders --replicas 1", "buckets map": "orders", "collections list": "orders",
 	"collections edit": "orders a.b --max-ttl 1h", "users add": "app --role data_reader:*", "users edit": "app --role data_reader:*",
@@ -39,7 +39,7 @@ var sampleArguments = map[string]string{
 	"get": "orders key0 --timeout 1ms", "set": "orders key0 value --timeout 1ms",
 	"backup create": "orders backups --timeout 1ms", "backup restore": "backups orders --timeout 1ms",
 	"backup create-cluster": "backups --timeout 1ms", "backup restore-cluster": "backups --timeout 1ms",
-	"machines hand-over": "n0 --timeout 1ms", "machines replace-ca": "trust",
+	"machines hand-over": "n0", "machines replace-ca": "trust",
 }
 
 // hiddenReadOnly is [readOnly] for the commands that the help leaves out.
@@ -78,7 +78,8 @@ func enter(line string, words ...string) (stdout, stderr string, status int) {
 	return out.String(), errs.String(), status
 }
 
-// decoy is a cluster that tells its name, and refuses everything else.
+// decoy is a cluster that tells its name, and refuses everything else. It is idle, so that commands
+// that wait for it end by themselves, and no request of theirs is still under way afterwards.
 type decoy struct {
 	socket, url, node string
 	// asked counts the requests for its status, and touched all other requests and connections.
@@ -94,7 +95,7 @@ func newDecoy(t *testing.T, name, uuid string) *decoy {
 	d := &decoy{socket: filepath.Join(shortDir(t), "c.sock")}
 	d.refusal.Store(new(client.CodeFailed))
 	manager := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var answer any = cluster.Status{Cluster: cluster.ClusterIdentity{UUID: uuid, Name: name}}
+		var answer any = cluster.Status{State: cluster.Idle, Cluster: cluster.ClusterIdentity{UUID: uuid, Name: name}}
 		w.Header().Set("Content-Type", "application/json")
 		if r.URL.Path == client.Prefix+"/status" || r.URL.Path == "/healthz" {
 			d.asked.Add(1)
