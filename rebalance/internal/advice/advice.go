@@ -41,7 +41,8 @@ func NeededNodesDown(nodes []string, losses string) Advice {
 	return Advice{Text: fmt.Sprintf("Start %s: %s", And(nodes), losses)}
 }
 
-// NeededNodesLost is the alternative to [NeededNodesDown]. Its command changes nothing.
+// NeededNodesLost is the alternative to [NeededNodesDown], for when those nodes can't be started
+// again. The command that it recommends changes nothing.
 func NeededNodesLost(nodes []string) Advice {
 	return Advice{
 		"If you have to go on without " + And(nodes) + ", check what may be lost. To accept the loss, repeat the command without --check",
@@ -248,8 +249,10 @@ func UnfinishedReplacement() Advice {
 	}
 }
 
-// UnfinishedRestart is for a rolling restart with the given flags. out is the node that it has
-// taken out, or "". Only the machines have the text of --run, which a plain restart fetches.
+// UnfinishedRestart is for an unfinished rolling restart that was started with the given flags. The
+// argument out is the node that the restart has taken out, or "". If the flags include --run, the
+// advice can't give the full command, because the text of --run is only stored on the machines. It
+// then recommends "machines restart" without flags, which fetches that text and shows the command.
 func UnfinishedRestart(out string, flags ...string) Advice {
 	text := "A rolling restart is unfinished"
 	if out != "" {
@@ -311,8 +314,9 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
-// FullDiskHandover is for a node whose disk has no room for the request for a handover. It is shown
-// on that node's machine, which may have no access to the managers.
+// FullDiskHandover is for a node that can't request a handover, because its disk has no room to
+// record the request. The advice is shown on that node's machine, which may have no access to the
+// managers, so it says where to enter the command.
 func FullDiskHandover(node string) Advice {
 	return Advice{
 		"Once all other machines are up, take the node out. Enter this where you manage the cluster, beside the folder that init wrote",

@@ -14,8 +14,8 @@ func ShowDifferences(bucket string, vbuckets []string) Advice {
 	return Advice{"See how they differ", command("verify", bucket, "--documents", "--vbuckets", strings.Join(vbuckets, ","))}
 }
 
-// KeepCopy is the step after [ShowDifferences]. node has the latest expiries, or is empty if it is
-// not known which copy is right.
+// KeepCopy is the step after [ShowDifferences]. The argument node names the node whose copies have
+// the latest expiries. It is empty if it is not known which copy is right.
 func KeepCopy(bucket, node string, vbuckets []string) Advice {
 	text := "Any of the copies may be the right one. Choose which to keep"
 	if node != "" {
@@ -24,7 +24,8 @@ func KeepCopy(bucket, node string, vbuckets []string) Advice {
 	return Advice{text, command("keep-copy", bucket, cmp.Or(node, "NODE"), "--vbuckets", strings.Join(vbuckets, ","))}
 }
 
-// ReplaceUnreadable is for vbuckets with an unreadable copy. node has a good copy, or is empty.
+// ReplaceUnreadable is for vbuckets with an unreadable copy. The argument node names a node with a
+// good copy, or is empty if none is known.
 func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 	keep := KeepCopy(bucket, node, vbuckets).Command
 	if node == "" {
@@ -37,8 +38,8 @@ func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 	return Advice{"Rebuild the other copies from " + node + ", which can read all documents", keep}
 }
 
-// GiveUpCopy is for vbuckets whose right copy may be on the node outside, which has left their
-// chains.
+// GiveUpCopy is for vbuckets whose correct copy may be on a node that has left their chains. The
+// argument outside names that node.
 func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
 		outside + " may have the right copy, but has left the chain. Start it if it is down, so that its copy is saved. " +
@@ -47,8 +48,9 @@ func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	}
 }
 
-// AfterVerifying puts a comparison before advice that gives up copies because of a stored finding,
-// whose cause may have passed.
+// AfterVerifying puts a step that compares the copies before the advice in the argument next. It is
+// for advice that would discard copies because of a stored finding, since the cause of that finding
+// may have gone away.
 func AfterVerifying(bucket string, vbuckets []string, next Advice) Advice {
 	next.Text = "First check that this is still so (" + ShowDifferences(bucket, vbuckets).Command + "). " + next.Text
 	return next
@@ -60,8 +62,8 @@ func RestoreKeys(folder, bucket, collection, keysFile string) Advice {
 	return Advice{"In " + collection, command("backup restore", folder, bucket, "--collection", collection, "--keys-file", keysFile)}
 }
 
-// CompactionFails is for files whose compactions keep failing. node has other copies of their
-// vbuckets that are not in doubt, or is empty.
+// CompactionFails is for files whose compactions keep failing. The argument node names a node that
+// has trustworthy copies of the same vbuckets, or is empty if there is none.
 func CompactionFails(bucket, node string, vbuckets []string) Advice {
 	const cause = "If the disk has room, the files may be damaged; the engine's log says why. "
 	if node == "" {

@@ -11,8 +11,9 @@ import (
 // OnlyBeforeClients goes with advice to overwrite or recreate a bucket.
 const OnlyBeforeClients = "that is only safe before clients write to the bucket"
 
-// StartOver is for a bucket that a catch-up can't complete. After a flush, the collections would
-// keep their limits, and apply them to older documents.
+// StartOver is for a bucket that a catch-up restore can't complete. It advises deleting the bucket
+// rather than flushing it. After a flush, the collections would keep their maximum TTLs, and would
+// apply them to the older documents that are restored.
 const StartOver = "to start over, delete the bucket (shearpin buckets delete), create it again, and restore without --catch-up; " +
 	OnlyBeforeClients
 
@@ -21,14 +22,16 @@ func OtherLimit(seconds int64) string {
 	return fmt.Sprintf("set its maxTTL to %d (shearpin collections edit), and repeat. If that value is refused: %s", seconds, StartOver)
 }
 
-// Shortened is for restored documents whose collection has shortened their lives. The collection
-// may be unable to return to the same limit.
+// Shortened is for restored documents that expire earlier than in the backup, because their
+// collection's maximum TTL has been applied to them. The advice removes that maximum, and later
+// sets a slightly different one, because a return to the same value may be refused.
 func Shortened(seconds int64) string {
 	return fmt.Sprintf("to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with "+
 		"--overwrite, and then set a different limit, such as %d; %s", seconds+1, OnlyBeforeClients)
 }
 
-// alternatives name our commands for ns_server's routes. The first match wins.
+// alternatives maps ns_server's routes to the commands of ours that replace them. The first match
+// wins.
 var alternatives = []struct {
 	path     *regexp.Regexp
 	commands string

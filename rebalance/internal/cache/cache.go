@@ -18,8 +18,9 @@
 // 130 were measured.
 //
 // The package only changes the purge age, and not the purger's interval. An engine runs its purger
-// whenever a write takes it over the high watermark. But after a change of the interval, it can't
-// do so until the old interval has passed.
+// anyway whenever a write takes its memory usage over the high watermark. A change of the interval
+// would do harm: the engine then can't run the purger in that way until the old interval has
+// passed.
 //
 // # Replicas
 //

@@ -27,12 +27,12 @@ const (
 
 const (
 	// lengthenAfter is how long tombstone usage must stay low before the purge age rises by one
-	// step. A short age must stay in force beyond the purge that it causes, so that the cache keeps
-	// working without a manager.
+	// step. A short age makes the engine purge tombstones, which lowers their usage at once. The
+	// short age must outlast that drop, so that the cache keeps working if the manager goes away.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter is how long a node that isn't full must be crowded before its producers are made
-	// to evict. It spans two health checks, because replicas shrink a little later than their
-	// actives.
+	// crowdedAfter is how long a node that isn't full must be crowded (its replicas don't fit into
+	// its quota) before the nodes with those replicas' actives are made to evict. It spans two
+	// health checks, because replicas shrink a little later than their actives.
 	crowdedAfter = 3 * time.Second
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
@@ -87,8 +87,8 @@ type nodeState struct {
 	ageNeeded, watermarksNeeded time.Time
 	// roomy is the last time at which the node wasn't crowded.
 	roomy time.Time
-	// relieved is when the node's producers were last made to evict, and items is the node's
-	// document count at that time.
+	// The field relieved is when the node's producers were last made to evict, and the field items
+	// is the node's document count at that time.
 	relieved time.Time
 	items    uint64
 	// extended is when the node's quota was last raised. isExtended is true until the quota has
@@ -147,8 +147,9 @@ func (f facts) isCrowded(memory health.Memory) bool {
 }
 
 // requestEviction reports whether the producers of a crowded node should evict now. It returns
-// false if their last eviction hasn't reached the node; otherwise a broken replication would make
-// them empty the cache.
+// false if the deletions from their last eviction haven't reached the crowded node. Otherwise, if a
+// replication is broken, the producers would be asked to evict again and again, until the cache is
+// empty.
 func (n *nodeState) requestEviction(now time.Time, memory health.Memory) bool {
 	mayPass := now.Sub(n.roomy) < crowdedAfter && memory.Used <= memory.Full
 	if mayPass || now.Sub(n.relieved) < reactionTime || memory.Items == n.items {

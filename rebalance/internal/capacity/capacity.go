@@ -44,10 +44,11 @@ type Size struct {
 }
 
 // Judge compares the space that the nodes will need after all moves with their capacity. Nodes that
-// need no more than now are left out, even if they are full: the rebalance doesn't make them worse.
-// The result is sorted.
+// will need no more space than they use now are left out, even if they are full: the rebalance
+// doesn't make them worse. The result is sorted.
 //
-// Nodes are reported as short only if that is certain. Space that they can free counts as free.
+// A node is only reported as short of space if the shortage is certain. Space that the node could
+// free counts as available.
 func Judge(buckets []Bucket) []cluster.NodeRoom {
 	var all []cluster.NodeRoom
 	disks := map[fileSystem]*disk{}
@@ -108,8 +109,9 @@ func (b *Bucket) growth(node string, has Node, vbs []uint16) growth {
 			g.known = false
 		}
 		if own, exists := has.Copies[vb]; exists && b.Map[vb].Contains(node) && own.Items >= size.Items-size.Items/10 {
-			// A copy that stays receives nothing, unless it is far behind. It may be much smaller
-			// in memory than its active, because replicas are evicted first.
+			// A copy that stays on its node receives no data, unless it is far behind. So use its
+			// own size, not its active's: a replica may be much smaller in memory than its active,
+			// because replicas are evicted first.
 			size = own
 		}
 		g.add(size, 1)
@@ -157,8 +159,9 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	case needs > 0 && m.Full > 0 && uint64(needs) > r.Left:
 		r.Verdict = cluster.RoomShort
 	case g.memory > 0 && has.MachineMemory > 0 && min(m.Used+uint64(g.memory), m.Full) > has.MachineMemory:
-		// The engine only ejects data near its quota, so it would run out of memory and
-		// be killed first.
+		// The machine has too little memory, even if the quota is large enough. The engine only
+		// ejects data when it nears its quota, so it would be killed for lack of memory before it
+		// ejects anything.
 		r.Verdict = cluster.RoomShort
 		needs = g.memory
 		r.Left = has.MachineMemory - min(m.Used, has.MachineMemory)

@@ -27,8 +27,8 @@ import (
 const (
 	// Interval is the time between two checks of the files.
 	Interval = time.Minute
-	// compactTimeout is how long a compaction may go without progress. It may have to wait for
-	// those of other buckets.
+	// compactTimeout is how long a compaction may go without progress. It is long because a
+	// compaction may have to wait for the compactions of other buckets.
 	compactTimeout = 30 * time.Minute
 	// listTimeout is how long a node may take to list its files. The listing needs a fixed timeout,
 	// because its progress can't be distinguished from the reads of clients.

@@ -25,8 +25,9 @@ const (
 
 // expiryMachine decides which files of a bucket on a node are compacted to find expired documents.
 type expiryMachine struct {
-	// vb is the last sample, and data its live data beforehand. data is 0 if there is no sample, or
-	// if the others have followed it.
+	// vb is the vbucket that was last compacted as a sample. The field data is the size of its live
+	// data before that compaction. It is 0 if there has been no sample, or if the sample has
+	// already caused the other actives to be compacted.
 	vb   uint16
 	data uint64
 	// due is the time for the next sample.

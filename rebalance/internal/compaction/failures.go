@@ -11,8 +11,8 @@ import (
 // ErrNoRoom is the cause of a [Failure] if the compaction wasn't even started.
 var ErrNoRoom = errors.New("the free disk space is less than twice the file's live data")
 
-// lastingFailures is how many compactions of a file must fail in a row to be reported. One may just
-// have met a restart.
+// lastingFailures is how many compactions of a file must fail in a row before the failure is
+// reported. A single failure may just be due to a restart of the engine.
 const lastingFailures = 2
 
 // Failure is a file whose compactions keep failing, most recently with Err.

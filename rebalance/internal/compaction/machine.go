@@ -128,8 +128,9 @@ func (m *machine) nextTicket() int {
 	return m.lastTicket
 }
 
-// advance starts as many compactions as the node's limit allows. Each goes to the bucket with the
-// fewest running ones, and among those to the one that has waited longest.
+// advance starts as many compactions as the node's limit allows. Each free slot goes to the bucket
+// with the fewest running compactions. If there is a tie, it goes to the bucket that has waited
+// longest.
 func (m *machine) advance(node string) (effects []effect) {
 	var here []bucketOnNode
 	running, reserved := 0, uint64(0)

@@ -16,9 +16,10 @@ const longestRebalance = 3 * 24 * time.Hour
 // its own default.
 var purgeNothing = time.Unix(1, 0)
 
-// A stream that resumes below a purged tombstone rolls back to zero, and the stream of a copy that
-// is being built resumes among the oldest changes. So nothing is purged during a rebalance, and
-// after a rebalance or failover the purge cutoff doesn't advance for one tombstone lifetime.
+// If a stream resumes at a seqno below that of a purged tombstone, its copy is rolled back to zero.
+// A copy that is being built is most at risk, because its stream may resume among the oldest
+// changes. So nothing is purged during a rebalance. After a rebalance or a failover, the time
+// before which tombstones are purged stands still for one tombstone lifetime.
 
 // purges records the last change of each bucket's map, by bucket name. The manager's start counts
 // as a change, because it doesn't know what happened earlier. A purges value is never modified, so

@@ -86,8 +86,8 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) })
 }
 
-// Flushed must be called before a flush is reported as done. Of the nodes that have missed the
-// flush, it records those that may be serving clients, as given in mayServe.
+// Flushed must be called before a flush is reported as done. The argument mayServe lists the nodes
+// that may be serving clients. Flushed records which of them have missed the flush.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -103,8 +103,9 @@ func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) 
 	})
 }
 
-// Forget drops a bucket's outstanding erasures, because the nodes may have completed them after the
-// store was copied, and have new documents. It may be called before [Eraser.Load].
+// Forget drops a bucket's outstanding erasures. It is for a store that is an older copy: the nodes
+// may have completed the erasures since the copy was made, and repeating them would delete new
+// documents. Forget may be called before [Eraser.Load].
 func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	isOfBucket := func(x store.Erasure) bool { return x.Bucket == bucket }
 	stored, err := e.Buckets.Erasures(ctx)
@@ -119,8 +120,9 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return slices.DeleteFunc(left, isOfBucket) })
 }
 
-// logDropped logs an error, because erased documents may come back unless an operator acts, and
-// because a standalone adoption shows nothing but errors.
+// logDropped logs that an outstanding erasure was dropped. It uses the error level for two reasons:
+// erased documents may come back unless an operator acts, and an adoption that runs without a
+// manager only shows errors.
 func (e *Eraser) logDropped(erasure store.Erasure) {
 	e.Log.With("part", "eraser", "bucket", erasure.Bucket).Error("erasure_not_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
@@ -330,7 +332,9 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// Erasing a replica counts as a loss too, because the active may never return.
+			// An active that was serving clients during the flush may have accepted writes since,
+			// which this erasure deletes. Erasing a replica of that active counts as a possible
+			// loss too, because the active may never return.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

@@ -38,8 +38,8 @@ func (f *Failovers) admit(ctx context.Context, request catalog.Failover, forecas
 }
 
 // assess gathers the facts, and returns either a refusal or the report that a failover would
-// produce now. Unless forecast is set, it records the state of the copies for the failover that
-// follows.
+// produce now. If forecast is false, a real failover will follow, so assess also records the state
+// of the copies for that failover.
 func (f *Failovers) assess(ctx context.Context, request catalog.Failover, forecast bool) (*cluster.FailoverReport, error) {
 	known, err := f.knownFacts(ctx, request)
 	if err != nil {
@@ -118,8 +118,9 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 	}), ctx.Err()
 }
 
-// storedFacts returns the facts that come from the store. An operator's request covers all buckets
-// of the nodes that it names, but not the buckets that are waiting for other nodes.
+// storedFacts returns the facts that come from the store. An operator's request fails over the
+// nodes that it names in all their buckets. But if a bucket is waiting for some other failed-over
+// node to return, the request leaves that other node in the bucket.
 func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request.FailoverRequest, docs: docs,
@@ -192,8 +193,9 @@ func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving [
 
 const pollInterval = 100 * time.Millisecond
 
-// poll calls sure until it returns true, for at most twice the time after which an unresponsive
-// node counts as down. It only fails if ctx ends.
+// poll calls the function sure until that function returns true. It gives up, without an error,
+// after twice the time that it takes for an unresponsive node to count as down. It only returns an
+// error if ctx ends.
 func (f *Failovers) poll(ctx context.Context, sure func() bool) error {
 	for deadline := time.Now().Add(2 * f.Limits.Frozen); !sure() && !time.Now().After(deadline); {
 		if !timing.Sleep(ctx, pollInterval) {

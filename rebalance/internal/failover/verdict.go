@@ -70,8 +70,9 @@ func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.Bucket
 	return cmp.Or(one.verdict(), dryRun.Problem())
 }
 
-// verdict returns why the failover must not start, or nil. Adding losses or serving nodes never
-// turns a refusal into nil.
+// verdict returns why the failover must not start, or nil. More entries in the fields losses and
+// serving never turn a refusal into nil, so a refusal is valid even before those fields are filled
+// in.
 func (f *facts) verdict() error {
 	if !f.request.Force {
 		if err := checkSuccessors(f.docs, f.request.Nodes, func(node string) cluster.NodeStatus { return f.statuses[node] }); err != nil {
@@ -96,8 +97,9 @@ func (f *facts) verdict() error {
 	return nil
 }
 
-// checkCollections refuses to drop a collection that a conflict has kept off some servers. That
-// can't be overridden: a node would end up with both versions, of which its manifest shows one.
+// checkCollections refuses a failover that would lose a collection which, because of a conflict
+// between collections, only some of the servers have. The refusal can't be overridden: a node would
+// end up with both of the conflicting versions, although its manifest would show only one.
 func (f *facts) checkCollections() error {
 	for _, doc := range f.docs {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one
@@ -139,8 +141,8 @@ func (f *facts) unacceptedLosses() *cluster.UnsafeFailover {
 	return unsafe
 }
 
-// checkSuccessors returns a *[cluster.FullNodesError] if a failover would make currently writable
-// vbuckets read-only.
+// checkSuccessors returns a *[cluster.FullNodesError] if a failover would move vbuckets that are
+// writable now to nodes that are full, and so make those vbuckets read-only.
 func checkSuccessors(docs []store.BucketDoc, leaving []string, status func(node string) cluster.NodeStatus) error {
 	refused := &cluster.FullNodesError{}
 	full := map[string]cluster.NodeStatus{}

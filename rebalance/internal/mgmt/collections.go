@@ -33,8 +33,9 @@ type Author int
 const (
 	// Application is an SDK or an operator.
 	Application Author = iota
-	// Restore may use the system's names, and isn't bound by the rules for maximum TTLs. So its
-	// user needs the privilege to send manifests to the engines.
+	// Restore is the author of changes that restore a backup. It may use the names that are
+	// reserved for the system, and isn't bound by the rules for maximum TTLs. Because of those
+	// powers, the user who restores needs the privilege to send manifests to the engines.
 	Restore
 )
 
@@ -81,8 +82,9 @@ func (s *Server) collections(ctx context.Context, w http.ResponseWriter, r *http
 	_, _ = w.Write(m.ForClients()) // fails only if the client has disconnected
 }
 
-// withQueueing is like [Server.withAdmission], for requests that queue. They have limits of their
-// own, because an application may create all its collections at once, and SDKs don't retry.
+// withQueueing is like [Server.withAdmission], for requests that wait in a queue to change
+// collections. These requests have separate limits, because an application may create all its
+// collections at once, and SDKs don't retry a refused request.
 func (s *Server) withQueueing(answer func(w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		bucket := r.PathValue("bucket")

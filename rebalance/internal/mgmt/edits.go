@@ -32,8 +32,8 @@ func formEdit(edit func(*http.Request, *collections.Manifest) error) func(http.R
 	}
 }
 
-// pathName returns the name of the scope or collection in a request's path. A dot in the scope is
-// replaced, so that it can't name a collection.
+// pathName returns the name of the scope or collection in a request's path. A dot in the scope's
+// name is replaced, so that the scope's name can't be taken for SCOPE.COLLECTION.
 func pathName(r *http.Request) string {
 	name := strings.ReplaceAll(r.PathValue("scope"), ".", "/")
 	if own := r.PathValue("collection"); own != "" {

@@ -59,8 +59,8 @@ func (s *Server) ForgetLogins() { s.logins.generation.Add(1) }
 // errTooManyLogins means that there are too many concurrent logins.
 var errTooManyLogins = errors.New("too many logins at the same time")
 
-// check is [Source.Login] with a cache. A login that isn't cached needs a slot in the semaphore
-// room.
+// check is [Source.Login] with a cache. A login that isn't cached needs a slot in the argument
+// room, which is a semaphore.
 func (l *logins) check(ctx context.Context, room chan struct{}, user, password, bucket string) error {
 	key := l.digest(user, password, bucket)
 	if l.contains(key) {

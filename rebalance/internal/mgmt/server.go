@@ -52,7 +52,8 @@ type Server struct {
 	work      task.Group
 	requests  chan struct{}
 	streams   chan struct{}
-	// changes and permissions are the slots of requests that queue, and of their checks.
+	// The fields changes and permissions are semaphores. The first limits the queued requests to
+	// change collections, and the second limits the concurrent checks of their users' permissions.
 	changes, permissions chan struct{}
 
 	mu     sync.Mutex
@@ -180,7 +181,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	return s.admitWithin(s.logins.unverified, w, r, bucket)
 }
 
-// admitWithin is like admit. An unverified login needs a slot in the semaphore room.
+// admitWithin is like admit. An unverified login needs a slot in the argument room, which is a
+// semaphore.
 func (s *Server) admitWithin(room chan struct{}, w http.ResponseWriter, r *http.Request, bucket string) bool {
 	user, password, _ := r.BasicAuth()
 	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)
@@ -202,8 +204,8 @@ func (s *Server) admitWithin(room chan struct{}, w http.ResponseWriter, r *http.
 	return false
 }
 
-// acquireSlot reserves a slot in the semaphore room for a request. If none is free, it sends the
-// error response.
+// acquireSlot reserves a slot for a request in the argument room, which is a semaphore. If no slot
+// is free, it sends the error response.
 func acquireSlot(w http.ResponseWriter, room chan struct{}) (leave func(), entered bool) {
 	select {
 	case room <- struct{}{}:

@@ -38,7 +38,8 @@ func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 	}
 	return json.Marshal(map[string]any{
 		"implementationVersion": oldest,
-		// couchbase-cli needs these. Without a pool, it takes the cluster for uninitialised.
+		// couchbase-cli needs these fields. If no pool is listed, it assumes that the cluster
+		// hasn't been initialised.
 		"pools": []map[string]string{{"name": "default", "uri": "/pools/default"}}, "isEnterprise": false,
 	})
 }

@@ -131,8 +131,8 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 }
 
 // setMissing records how many documents the producer still has to send to node, and reports whether
-// that number is lower than ever before. Client writes can raise the number, but they don't lower
-// the count of documents done.
+// that number is lower than ever before. Client writes can raise the number of missing documents,
+// but that never lowers the count of documents that are done.
 func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	c := p.copy(node)
 	if c == nil || p.isBackfilled() {

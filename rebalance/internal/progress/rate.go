@@ -55,7 +55,8 @@ func (rs *rateSamples) add(latest progressSample) {
 }
 
 // estimate returns the rate from the oldest sample until now, and how long the rest of the bucket
-// takes at that rate: its moves or its documents, whichever takes longer.
+// takes at that rate. It estimates the remaining time twice, from the moves that are left and from
+// the documents that are left, and returns the longer time.
 func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining time.Duration, known bool) {
 	if len(rs) == 0 || now.at.Sub(rs[0].at) < minSpan {
 		return cluster.Rate{}, 0, false
@@ -71,7 +72,8 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// The time since the last progress is only a lower bound for the duration of the current step.
+	// Measure the pace up to the last progress. The idle time since then belongs to a step that
+	// hasn't ended, so it is only a lower bound for that step's duration.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

@@ -26,9 +26,10 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
 	if c.Local != "" {
-		// Never use PLAIN: while the engine is down, any user of the machine can listen on its
-		// port. Once SCRAM has proved that the listener is the engine, a download request may carry
-		// the password, provided that the engine can encrypt the download.
+		// Never log in with PLAIN: while the engine is down, any user of the machine could listen
+		// on its port, and would be sent the password. Once SCRAM has proved that the listener is
+		// the engine, a download request may carry the password, provided that the engine can
+		// encrypt the download.
 		own.TLS = nil
 		own.TLSSource = nil
 		own.AllowPlainAuth = c.AllowPlainAuth || c.EngineTLS.CA != ""

@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// MergeAutoFailover fills the zero fields of s with those of others, and the rest with defaults.
+// MergeAutoFailover returns s with its zero fields filled in from the argument others. Fields that
+// are zero in both get their defaults.
 func MergeAutoFailover(s, others cluster.AutoFailoverSettings) cluster.AutoFailoverSettings {
 	yes := func(given, other *bool) *bool { return new(*cmp.Or(given, other, new(true))) }
 	var handOver *bool // false is omitted, because a manager of release 0.8 refuses the field

@@ -16,8 +16,8 @@ import (
 // Shape has the properties of a cluster that limit automatic failover.
 type Shape struct {
 	Nodes int
-	// Grouped means that some nodes are in a server group, and Shared that etcd chooses one of
-	// several managers.
+	// Grouped means that some nodes are in a server group. Shared means that several managers share
+	// the store, and that etcd chooses which of them leads.
 	Grouped, Shared bool
 	// Replicas is the number of replicas of each bucket.
 	Replicas map[string]int

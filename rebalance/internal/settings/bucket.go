@@ -122,8 +122,8 @@ func WithDefaults(b cluster.BucketConfig) cluster.BucketConfig {
 	return b
 }
 
-// WithoutDefaults clears every setting that has its default value. The remaining values are those
-// that releases before 0.8 would lose.
+// WithoutDefaults clears every setting that has its default value. Releases before 0.8 don't keep
+// these settings, so the result shows what would be lost under such a release.
 func WithoutDefaults(b cluster.BucketSettings) cluster.BucketSettings {
 	for _, s := range table {
 		if s.IsDefault(b) {

@@ -71,8 +71,8 @@ func EngineParameters(b cluster.BucketConfig) string {
 	return text.String()
 }
 
-// CacheAges are the tombstone ages that the manager gives a cache, unless the user has set one. The
-// first is the default.
+// CacheAges are the tombstone ages from which the manager chooses for a cache, unless the user has
+// set an age. The first is the default.
 var CacheAges = [...]time.Duration{24 * time.Hour, 4000 * time.Second, 500 * time.Second, 50 * time.Second, 10 * time.Second, time.Second}
 
 // ExtendedQuota is the quota that the manager briefly gives a cache whose replicas have filled it.
@@ -158,9 +158,9 @@ func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	return b
 }
 
-// TakeOver returns the complete settings of a new bucket. reports come from the engines that
-// already have the bucket, if any. A value in asked overrides the engines' value, unless the
-// setting is immutable.
+// TakeOver returns the complete settings of a new bucket. The argument reports comes from the
+// engines that already have the bucket, if any. A value in the argument asked overrides the
+// engines' value, unless the setting is immutable.
 func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig, error) {
 	b := Learn(asked, reports)
 	for _, s := range tracked(b.Kind) {
@@ -175,8 +175,9 @@ func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig
 	return b, CheckChoice(cluster.BucketConfig{}, asked, reports)
 }
 
-// CheckChoice checks the immutable settings that after sets for the first time. It returns an error
-// unless some engine already uses the chosen value.
+// CheckChoice checks an edit that gives an immutable setting its first stored value. The arguments
+// before and after are the bucket's settings without and with the edit. CheckChoice returns an
+// error unless some engine already uses the chosen value.
 func CheckChoice(before, after cluster.BucketConfig, reports Reports) error {
 	for _, s := range tracked(after.Kind) {
 		if !s.Changes && s.In(before) != s.In(after) && !s.isMetByAny(after, reports) {
@@ -194,8 +195,9 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 // report. If the engines disagree on a setting, one of them has missed an edit, and there is no way
 // to tell which: the setting is then left for the operator to choose.
 //
-// Engines don't know whether the user or the manager has chosen a cache's tombstone age, so the
-// user's choice is published with the map, and passed as chosenAge. Maps before 0.9 lack it.
+// Engines don't know whether the user or the manager has chosen a cache's tombstone age. So the
+// user's choice is published with the map, and the caller passes it in the argument chosenAge. Maps
+// that were published by releases before 0.9 don't have it.
 func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) cluster.BucketConfig {
 	if b.Kind == cluster.Ephemeral {
 		b.TombstoneAge = cmp.Or(chosenAge, b.TombstoneAge, "default")
@@ -260,8 +262,8 @@ func Problemf(nodes []string, format string, args ...any) cluster.HealthProblem 
 	return cluster.HealthProblem{Kind: cluster.ProblemSettings, Nodes: nodes, Text: fmt.Sprintf(format, args...)}
 }
 
-// describeUnlearned describes a setting that the store lacks, if a restart would change
-// it on some engine.
+// describeUnlearned describes a setting for which the store has no value, if restarting some engine
+// would change that engine's value.
 func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)

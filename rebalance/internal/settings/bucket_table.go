@@ -25,7 +25,8 @@ type Setting struct {
 	values  values
 	// key is the engines' name for the setting, if they have it. Its statistic is "ep_" + key.
 	key string
-	// implied means that engines have the same default, so the default value is not sent to them.
+	// The field implied means that the engines' default for the setting is the same as ours, so the
+	// default value is not sent to them.
 	implied bool
 	// ephemeral overrides the fields initial, values and key for ephemeral buckets. It is nil if
 	// none of them differ.
@@ -85,7 +86,8 @@ const (
 	tombstoneAge   = "tombstone_age"
 )
 
-// Couchstore asks for the default back end by name. The store and the status leave it empty.
+// Couchstore is the name with which users can ask for the default storage back end explicitly. The
+// store and the status represent that back end as an empty string instead.
 const Couchstore = "couchstore"
 
 // Table returns all settings of a kind of bucket.

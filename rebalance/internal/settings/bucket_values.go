@@ -30,8 +30,8 @@ func (anyText) check(value string) (string, *WrongKey) { return value, nil }
 func (anyText) toEngine(value string) string           { return value }
 func (anyText) fromEngine(value string) string         { return value }
 
-// count allows the integers in the range [least, most]. For existing buckets, the upper bound is
-// the field tolerated.
+// count allows the integers from least to most, inclusive. For a bucket that already exists, the
+// upper bound is the field tolerated instead of most.
 type count struct{ least, most, tolerated int }
 
 func (c count) check(value string) (string, *WrongKey) {
@@ -102,8 +102,8 @@ func (c choice) fromEngine(value string) string {
 	return value
 }
 
-// lifetime allows a duration, whose minimum in seconds is the field least, or one of the keywords
-// in words. Engines take the value in seconds.
+// lifetime allows either a duration or one of the keywords in the field words. The field least is
+// the shortest allowed duration, in seconds. Engines take the value in seconds.
 type lifetime struct {
 	least int64
 	words choice

@@ -6,6 +6,7 @@ import "regexp"
 // was used before.
 var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
-// GivenDirectory returns the directory that was asked for when a bucket was created, given the one
-// that the bucket has.
+// GivenDirectory takes a bucket's actual directory, and returns the directory that was asked for
+// when the bucket was created. It removes the suffix that the manager adds when a bucket's name is
+// used again.
 func GivenDirectory(actual string) string { return afterDeletion.ReplaceAllString(actual, "") }

@@ -13,8 +13,8 @@ import (
 
 const (
 	allBuckets = "*"
-	// scopeAdmin is a role that the management port enforces. Engines can't, because they only let
-	// a user change collections if that user may also delete buckets.
+	// scopeAdmin is a role that the management port enforces. Engines can't enforce it, because
+	// they only let a user change collections if that user may also delete buckets.
 	scopeAdmin = "scope_admin"
 )
 

@@ -43,8 +43,9 @@ type Service struct {
 
 	mu    sync.Mutex
 	nodes map[string]delivery
-	// awaited is the latest revision whose first delivery is over. Nodes aren't behind for lacking
-	// a later one, because its caller is still waiting.
+	// The field awaited is the latest revision of the list whose first delivery attempt has ended.
+	// A node that lacks a later revision doesn't count as behind, because the call that made that
+	// revision is still waiting for its delivery.
 	awaited uint64
 }
 
@@ -143,9 +144,9 @@ func (s *Service) Remove(ctx context.Context, name string) error {
 	return s.change(ctx, func(l List) (List, error) { return l.remove(name) })
 }
 
-// change stores a change, and tries once to deliver it. It also delivers if it finds that the
-// change has been made, perhaps by a call that is still running, because the caller may rely on
-// that.
+// change stores a change to the list of users, and tries once to deliver the list to the nodes. It
+// delivers the list even if it finds that the change has already been made. The call that made the
+// change may still be running, and this caller may rely on the nodes having the change.
 func (s *Service) change(ctx context.Context, edit func(List) (List, error)) error {
 	err := s.save(ctx, edit)
 	isMade := err == nil || errors.Is(err, cluster.ErrUserExists) || errors.Is(err, cluster.ErrUnknownUser)
@@ -269,7 +270,8 @@ func (s *Service) deliverAll(ctx context.Context) {
 	_, _ = engineconn.Each(due, func(node string) (any, error) { return nil, s.deliver(ctx, node) }) // Behind reports the errors
 }
 
-// deliveryTimeout is shorter than the timeout of the HTTP request that waits for a delivery.
+// deliveryTimeout is the timeout for delivering the list to a node. It is shorter than the timeout
+// of the HTTP request that waits for the delivery.
 const deliveryTimeout = 5 * time.Second
 
 func (s *Service) deliver(ctx context.Context, node string) error {

@@ -50,7 +50,8 @@ type Part struct {
 	From, To uint64
 	// IsIdle means that the copy receives no changes, so its open snapshot will never be complete.
 	IsIdle bool
-	// CannotFlush means that the copy's flushes fail, so that a wait for them would be in vain.
+	// CannotFlush means that the engine fails to write the copy's changes to disk, so there is no
+	// point in waiting for them to be persisted.
 	CannotFlush bool
 }
 
@@ -128,9 +129,9 @@ func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff b
 	return isCutOff, nil
 }
 
-// readDisk reads a disk-only stream. The engine ignores the end that the request names, so readDisk
-// checks that the snapshot marker reaches that end. It can't go by the seqno of the last change,
-// because the change at the end may be missing for good reasons.
+// readDisk reads a disk-only stream. The engine ignores the end seqno in the request, so readDisk
+// checks that the stream's snapshot marker reaches that seqno. It can't check the seqno of the last
+// change instead, because even a complete stream may lack the change that has the end seqno.
 func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	request.Flags |= mcbp.StreamFlagDiskOnly
 	end := request.Start
@@ -150,8 +151,9 @@ func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, err
 }
 
 // readCutOff reads a copy that was cut off in the middle of a snapshot. It uses an ordinary stream,
-// and leaves it open. The stream's cursor does no harm here. No changes pile up behind it, and
-// engines only drop a cursor that is behind the flusher's checkpoint.
+// and leaves it open. The stream's cursor does no harm here, for two reasons. The copy receives no
+// changes, so none pile up behind the cursor. And the cursor won't be dropped, because engines only
+// drop a cursor that is behind the flusher's checkpoint.
 func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	for f, err := range r.Stream(request) {
 		if !yield(f, err) || err != nil || seqnoOf(f) >= request.End {

@@ -19,11 +19,13 @@ func IsUnreadable(err error) bool {
 	return err != nil && strings.Contains(err.Error(), unreadableBefore13)
 }
 
-// unreadableBefore13 is all that agents before 1.3 pass on of such an [EndedError].
+// unreadableBefore13 is the text of the [EndedError] for an unreadable file. Agents before 1.3 only
+// pass on this text, and not the error's type.
 const unreadableBefore13 = "the node ended the stream: backfill failed"
 
-// SkipsUnreadable reports whether engines of a version leave such documents out instead, and end
-// the stream as if it were complete (MB-62727). Builds without a version call themselves 0.0.0.
+// SkipsUnreadable reports whether engines of a version skip a document that they can't read, and
+// end the stream as if it were complete (MB-62727). Other engines end the stream with an error.
+// Builds without a version call themselves 0.0.0, and are assumed not to skip.
 func SkipsUnreadable(version string) bool {
 	var major, minor, patch int
 	_, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch)

@@ -127,8 +127,8 @@ func appendControl(frames []byte, key, value string) []byte {
 // without the STREAM_END. Each frame is only valid until the next is yielded. If the node refuses
 // the request, the error wraps its [mcbp.Status].
 //
-// Stream is for actives: use [Reader.Copy] if the copy may be a replica. Either may only be called
-// again if [Reader.Idle] returns true.
+// Stream is for actives: use [Reader.Copy] if the copy may be a replica. After a call of Stream or
+// Copy, neither may be called again unless [Reader.Idle] returns true.
 func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte

@@ -5,8 +5,8 @@ import (
 	"os"
 )
 
-// Container is the content of [ContainerFile]: what only the engine's side can measure, if the
-// agent runs in a container of its own.
+// Container is the content of [ContainerFile]. It has the facts about the engine's container that
+// an agent can't measure if the agent runs in a different container.
 type Container struct {
 	// Memory is the container's limit. It is zero if there is none.
 	Memory Space `json:"memory,omitzero"`
@@ -35,9 +35,9 @@ func (m *Meter) container() (c Container) {
 // containerLimit returns the memory limit of the engine's container, or the zero value.
 //
 // An engine that was started by a release before 1.2 has recorded its cgroup, but not its
-// container. Those releases took the agent's container for the engine's, and so does this function
-// until the engine restarts. The exception is an agent that is process 1, because it has a
-// container to itself.
+// container. Those releases assumed that the agent and the engine share a container. This function
+// assumes the same until the engine restarts, unless the agent is process 1, which shows that the
+// agent has a container to itself.
 func (m *Meter) containerLimit() Space {
 	if !m.has(ContainerFile) && m.has(CgroupFile) && os.Getpid() != 1 {
 		return containerMemory(m.root)

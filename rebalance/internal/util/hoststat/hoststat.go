@@ -116,8 +116,8 @@ func (m *Meter) measure(f func()) {
 }
 
 // Disk measures the file system that contains the engine's directory dir, or that will contain it
-// once the engine creates it. It is unknown if dir is on a volume that only the engine's container
-// has.
+// once the engine creates it. If dir is on a volume that only the engine's container has, the
+// result is zero, which means unknown.
 func (m *Meter) Disk(dir string) (space Space) {
 	m.measure(func() {
 		inFolder := !filepath.IsAbs(dir)

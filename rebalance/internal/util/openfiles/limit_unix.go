@@ -14,7 +14,8 @@ func Limit() uint64 {
 	return uint64(limit.Max) //nolint:unconvert // not on all systems
 }
 
-// Raise raises a lower limit to that of the engine's unit, if the process has the privilege.
+// Raise raises the process's limit on open files to the value in the engine's systemd unit, if the
+// limit is lower and the process has the privilege to raise it.
 func Raise() {
 	const unit = 200000
 	if Limit() < unit {

@@ -2,14 +2,16 @@
 // limit, but container runtimes and other service managers may leave it at 1,024.
 package openfiles
 
-// Enough is the limit from which on no connection limit has to be adapted.
+// Enough is a limit on open files that is high enough for all default connection limits. At or
+// above it, none of them has to be lowered.
 const Enough = 16384
 
 // Advice says how to raise the limit.
 const Advice = "raise the hard limit on open files (ulimit -Hn, or nofile) to 200000"
 
-// Share lowers a port's limit on connections to a quarter of the process's descriptors, so that its
-// clients can't keep the process from its nodes and its store.
+// Share caps a port's limit on connections at a quarter of the process's file descriptors.
+// Otherwise the port's clients could use up the descriptors that the process needs to reach its
+// nodes and its store.
 func Share(connections int) int {
 	if files := Limit(); files > 0 {
 		return int(min(uint64(connections), files/4))
