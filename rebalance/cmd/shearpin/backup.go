@@ -113,7 +113,7 @@ func (f *transferFlags) check(bucket string) error {
 // address fail before the command's full timeout.
 const firstMapTimeout = 30 * time.Second
 
-// transfer runs work on a bucket, and returns the exit status. The first signal cancels it.
+// transfer runs work on a bucket, and returns the exit status. The first signal cancels the work.
 func (f *transferFlags) transfer(bucket string, s streams, work func(context.Context, backup.Access) int) int {
 	ctx, done := interruptible(s)
 	defer done()
@@ -137,8 +137,9 @@ func progressOn(s streams) backup.Progress {
 	return func(text string, total int) backup.Task { return screen.Begin(text, total) }
 }
 
-// conclude prints a command's result and error, and returns the exit status. With asJSON, both are
-// in one object. The result is only printed if begun is true.
+// conclude prints a command's result and error, and returns the exit status. With asJSON, the
+// result and the error are printed as one JSON object. The argument begun says whether the
+// command's work has started; if it is false, the result is left out.
 func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
 	answer, status := map[string]any{}, exitComplete
 	if begun {

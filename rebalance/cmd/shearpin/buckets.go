@@ -353,8 +353,8 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
-	// The map may name nodes that the store doesn't know yet. So the configured nodes are used
-	// here, even with etcd.
+	// The bucket's map may name nodes that the store doesn't know yet. So open the cluster with the
+	// nodes from the configuration file, even if the store is in etcd.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
 	if err != nil {
 		return err

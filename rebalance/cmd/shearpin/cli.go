@@ -199,8 +199,8 @@ func asFlags(args []string) []string {
 	return args
 }
 
-// parse fills cmd. done means that a flag such as --help has already been handled; status is then
-// the exit status.
+// parse parses args into cmd. The result done is true if the parser has already handled a flag such
+// as --help, so that the command must not run. The result status is then the exit status.
 func parse(cmd *commandLine, args []string, s streams) (status int, done bool, err error) {
 	if parseOneCommand(cmd, args) {
 		return 0, false, nil
@@ -392,8 +392,8 @@ func fail(err error, status int, s streams) int {
 	return status
 }
 
-// finish prints err, if there is one, and returns the exit status for it. An error of standard
-// output is left to [streams.exitStatus].
+// finish prints err, if there is one, and returns the exit status for it. A failure to write to
+// standard output is reported by [streams.exitStatus] instead.
 func finish(err error, s streams) int {
 	if err != nil && !errors.Is(err, s.outputError()) {
 		return fail(err, exitFailed, s)
@@ -405,8 +405,8 @@ func finish(err error, s streams) int {
 var errInterrupted = errors.New("interrupted")
 
 // interruptible returns a context that is cancelled by the next signal. Call done when the command
-// has finished. Once done returns, a signal has either cancelled the context, or is left for the
-// next reader.
+// has finished. No signal is lost: once done returns, each signal has either cancelled the context,
+// or is still waiting for the next reader of the signal channel.
 func interruptible(s streams) (ctx context.Context, done func()) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	finished := make(chan struct{})

@@ -1,9 +1,10 @@
 package main
 
 // This file decides which cluster a command works on. Most commands only need a manager's control
-// API, which SHEARPIN_CONTROL can name. The others need the cluster's files, for the logins and the
-// addresses of its nodes, its etcd or its machines. Those commands can't take their cluster from
-// the variable, so they check that it refers to the same cluster as their files.
+// API, which SHEARPIN_CONTROL can name. The other commands need the cluster's files, which have the
+// logins and the addresses of its nodes, its etcd or its machines. Those commands can't take their
+// cluster from SHEARPIN_CONTROL, so they check that the variable and the files refer to the same
+// cluster.
 
 import (
 	"cmp"
@@ -43,8 +44,9 @@ type clusterChoice struct {
 	file, folder string
 }
 
-// choice chooses the cluster. The first of these wins: --config or --control, SHEARPIN_CONTROL,
-// cluster.yaml in the working directory, and the folder cluster.
+// choice determines which cluster the command works on. It uses the first of these sources that is
+// present: the flag --config or --control, the variable SHEARPIN_CONTROL, the file cluster.yaml in
+// the working directory, and the folder named "cluster".
 func (f *managerFlags) choice() clusterChoice {
 	if f.Config == "" && f.Control != "" {
 		return clusterChoice{control: f.Control}
@@ -85,11 +87,13 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 	return status.Cluster, err
 }
 
-// needingFiles is a command that works on the cluster of a configuration or a folder.
+// needingFiles is implemented by commands that take their cluster from a configuration file or a
+// cluster folder.
 type needingFiles interface {
-	// files returns the value for --config that selects the same files as the command does, and the
-	// flags with which the user can choose the cluster. If the list of flags is nil, the command
-	// takes its cluster from SHEARPIN_CONTROL like any other.
+	// files returns two results. The first is the value that --config would need in order to select
+	// the files that the command uses. The second lists the flags with which the user can choose
+	// the command's cluster. If that list is nil, the command takes its cluster from
+	// SHEARPIN_CONTROL, as other commands do.
 	files() (config string, choosing []string)
 }
 

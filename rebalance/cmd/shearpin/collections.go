@@ -49,8 +49,8 @@ func (a *collectionArgs) describe() string {
 	return "the scope " + a.Name + " in " + a.Bucket
 }
 
-// collectionOutcome is the result of a command on a scope or collection. It is empty if there was
-// nothing to do, which doesn't rule out that an earlier change is still pending.
+// collectionOutcome is the result of a command on a scope or collection. It is empty if the command
+// had nothing to change. Even then, an earlier change may still be pending.
 type collectionOutcome struct{ *cluster.CollectionChange }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {

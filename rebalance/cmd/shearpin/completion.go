@@ -80,8 +80,8 @@ func complete(words []string, s streams) int {
 // partialLine is a command line that is being typed.
 type partialLine struct {
 	command *kong.Node
-	// arguments counts the command's positional arguments so far. open is a flag that still needs
-	// its value.
+	// The field arguments counts the command's positional arguments so far. The field open is a
+	// flag that has been typed, but still needs its value.
 	arguments int
 	open      *kong.Flag
 	values    map[string]string

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// confirmation is the flag of commands that delete data. Without the flag, a command prompts on a
-// terminal, and fails in a script.
+// confirmation holds the flag --yes for commands that delete data. Without that flag, such a
+// command asks for confirmation on a terminal, and fails in a script.
 type confirmation struct {
 	Yes bool `help:"Do it without asking."`
 }

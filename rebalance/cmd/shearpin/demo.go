@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trace"
 )
 
-// demoName is the command that can report even a bad command line as JSON.
+// demoName is the name of the demo command, which can report even an invalid command line as JSON.
 const demoName = "demo"
 
 // demoCommand runs the demo and shows its result.

@@ -8,13 +8,13 @@ import "slices"
 type effect int
 
 const (
-	// changes alters a cluster or its machines. It is the default, so that a new command gets all
-	// the guards.
+	// changes is the effect of a command that alters a cluster or its machines. It is the default,
+	// so that a newly added command gets all the safety checks.
 	changes effect = iota
 	// destroys is a change that may delete or overwrite documents.
 	destroys
-	// handsOver asks for the stop of this machine's engine. Its exit status decides whether the
-	// machine reboots.
+	// handsOver is the effect of a command that asks whether this machine's engine may stop. The
+	// command's exit status decides whether the machine reboots.
 	handsOver
 	// saves writes files on this machine, and at most reads the cluster.
 	saves

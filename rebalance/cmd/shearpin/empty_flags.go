@@ -15,9 +15,9 @@ var mayBeEmpty = map[string][]string{
 	"nodes edit": {"--agent", "--external", "--group"},
 }
 
-// checkEmptyFlags refuses the empty values of a command that changes something. Such a value
-// usually comes from a shell variable that was never set. If it counted as an absent flag, the
-// command would do something else than its author meant, perhaps on another cluster.
+// checkEmptyFlags refuses flags with an empty value if the command changes something. An empty
+// value usually comes from a shell variable that was never set. If the flag were treated as absent,
+// the command would do something that its author didn't intend, perhaps on another cluster.
 func (c *commandLine) checkEmptyFlags() error {
 	if e := effectOf(c.chosen); e == reads || e == serves {
 		return nil
@@ -30,9 +30,10 @@ func (c *commandLine) checkEmptyFlags() error {
 	return c.swallowed
 }
 
-// checkSwallowedFlags returns an error if the value of a flag is a word of its own that names
-// another flag of the command. A shell drops an empty variable that has no quotes, so
-// "--reason $EMPTY --check" would otherwise make the change instead of checking it.
+// checkSwallowedFlags returns an error if a flag has consumed the next word as its value, and that
+// word is the name of another flag of the command. A shell drops an unquoted variable that is
+// empty. So without this check, "--reason $EMPTY --check" would take --check as the reason, and
+// make the change instead of only checking it.
 func checkSwallowedFlags(parsed *kong.Context) error {
 	for _, part := range parsed.Path {
 		if part.Flag == nil || part.Resolved {
@@ -51,7 +52,8 @@ func checkSwallowedFlags(parsed *kong.Context) error {
 }
 
 // typedFlags lists the flags on the command line, and those among them that have an empty value. It
-// looks at the words, because the parsed value of an empty flag may equal that of an absent one.
+// inspects the words as they were typed, because after parsing, an empty flag may have the same
+// value as an absent flag.
 func typedFlags(parsed *kong.Context) (all, empty []string) {
 	for _, part := range parsed.Path {
 		if part.Flag == nil || part.Resolved {
@@ -66,8 +68,8 @@ func typedFlags(parsed *kong.Context) (all, empty []string) {
 	return all, empty
 }
 
-// unsetEmptyVariables makes an empty environment variable count as unset. The parser would refuse
-// it for a flag that isn't text.
+// unsetEmptyVariables makes an empty environment variable count as unset. Otherwise the parser
+// would refuse the empty value for any flag whose type isn't a string.
 func unsetEmptyVariables(parser *kong.Kong) error {
 	return kong.Visit(parser.Model, func(part kong.Visitable, next kong.Next) error {
 		if flag, isFlag := part.(*kong.Flag); isFlag {

@@ -51,7 +51,8 @@ func (c *engineCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
 
-// installedAgentFile lets a patching tool ask for a handover from any folder.
+// installedAgentFile is the path of the agent's configuration on an installed machine. Falling back
+// on this path lets a patching tool ask for a handover from any working directory.
 const installedAgentFile = "/etc/shearpin/agent.yaml"
 
 func isMissing(path string) bool {
@@ -170,8 +171,8 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// withDiskAdvice adds advice on how to proceed to the error of a handover that has failed because
-// the engine's disk is full.
+// withDiskAdvice takes the error of a failed handover. If the cause is that the engine's disk is
+// full, it adds advice on how to proceed.
 func withDiskAdvice(err error, node string) error {
 	if handover.IsDiskFull(err) {
 		return fmt.Errorf("%w\n%v\n%v\n%v", err, advice.FullDiskHandover(node), advice.FullDiskReboot(), advice.FullDiskReturn(node))

@@ -22,8 +22,9 @@ type (
 	}
 )
 
-// mayExist reports whether the command should look for an existing object after err. For nodes,
-// scopes and collections, managers before 1.2 answer bad_request.
+// mayExist reports whether --if-not-exists is set, and err may mean that the object already exists.
+// That includes the code bad_request, which managers before 1.2 return for a node, scope or
+// collection that exists.
 func (c creation) mayExist(err error) bool {
 	return c.IfNotExists && (hasCode(err, client.CodeExists) || hasCode(err, client.CodeBadRequest))
 }

@@ -132,8 +132,8 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 	if len(f.Node) > 0 {
 		return o, nil
 	}
-	// The nodes may have changed since the file was written. A running manager knows
-	// the current ones.
+	// The cluster's nodes may have changed since the configuration file was written, so ask the
+	// manager for the current nodes, if it is running.
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
 	if api, err := f.manager().connect(); err == nil {
@@ -145,8 +145,8 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 			}
 		}
 	}
-	// Only fall back on the file's nodes if the manager has listed none. The file may name a node
-	// that was removed, and belongs to another cluster by now.
+	// Only fall back on the file's nodes if the manager has listed none. The file may still list a
+	// node that has been removed, and that now belongs to another cluster.
 	if len(o.Seeds) == 0 {
 		for _, node := range c.Nodes {
 			o.Seeds = append(o.Seeds, node.Addr)
@@ -181,7 +181,8 @@ func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error
 	return nil
 }
 
-// connect returns a client for the bucket. Only a client that needs collections asks for them.
+// connect returns a client for the bucket. The client only asks the nodes to enable collections if
+// the command names a collection.
 func (f *documentFlags) connect(options kvclient.Options) *route.Client {
 	if f.Collection == "" {
 		return route.New(route.Options(options))
@@ -189,7 +190,8 @@ func (f *documentFlags) connect(options kvclient.Options) *route.Client {
 	return route.New(route.Options(options), mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections)
 }
 
-// wireKey returns the key as it is sent: after the collection's ID, if a collection is given.
+// wireKey returns the key in the form that is sent to the node. If a collection is given, the key
+// is prefixed with the collection's ID.
 func (f *documentFlags) wireKey(ctx context.Context, bucket *route.Client) (key string, err error) {
 	if f.Collection == "" {
 		return f.Key, nil
@@ -310,7 +312,8 @@ func (c *setCommand) run(s streams) int {
 }
 
 // value returns the document's value: the argument, or else all of standard input. Empty input more
-// likely comes from a failed command in the pipeline than from an empty document.
+// likely means that an earlier command in the pipeline has failed than that the user wants an empty
+// document.
 func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 	if c.Value != nil {
 		return []byte(*c.Value), nil

@@ -155,7 +155,8 @@ func (f bucketFlags) settings() layout.BucketSettings {
 	return layout.BucketSettings{VBuckets: f.VBuckets, Replicas: f.Replicas, Quota: int64(f.Quota)}
 }
 
-// checkBucket checks the first bucket of a new cluster with the given number of nodes.
+// checkBucket validates the flags for the first bucket of a new cluster. The argument nodes is the
+// number of nodes in that cluster.
 func (c *initCommand) checkBucket(nodes int) error {
 	switch err := kv.CheckBucketName(c.Bucket); {
 	case err != nil:

@@ -141,7 +141,8 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
 }
 
-// warnOfClientProblems prints the problems that the last wait of a plan ignores.
+// warnOfClientProblems prints the problems that affect clients. The plan's final wait for a settled
+// cluster ignores those problems, so the operator has to be told about them.
 func warnOfClientProblems(manager managerFlags, s streams) {
 	manager.ask(s, func(ctx context.Context, api *client.Client) error { // it prints its error, but the work is done anyway
 		status, err := api.Status(ctx)
@@ -152,7 +153,9 @@ func warnOfClientProblems(manager managerFlags, s streams) {
 	})
 }
 
-// unusedSafeguards describes what init turns on for a new cluster, and an upgrade leaves off.
+// unusedSafeguards returns a note for each safeguard that is off: handovers, and the background
+// comparison of copies. The command init turns both on for a new cluster, but upgrading an existing
+// cluster doesn't.
 func unusedSafeguards(s rebalance.Status) (notes []string) {
 	const where = " in each manager's cluster.yaml, and reload them. That needs release 0.9 or later."
 	if auto := s.AutoFailover; auto == nil || auto.HandOver == nil || !*auto.HandOver {
@@ -296,8 +299,8 @@ func (c *handOverCommand) run(s streams) int {
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 
-// handedOver reports whether an earlier attempt has taken the node out of the map. The result
-// missing lists the reasons why its machine can't be taken down now.
+// handedOver reports whether an earlier attempt has already taken the node out of the map. The
+// second result lists the reasons why the node's machine can't be taken down now.
 func handedOver(status client.Status, node string) (out bool, missing []string) {
 	out = slices.Equal(failedOver(status.Members), []string{node}) &&
 		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {

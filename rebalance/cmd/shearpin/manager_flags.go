@@ -237,7 +237,7 @@ func trustCA(path string) (*tls.Config, error) {
 
 func (f *managerFlags) path() string { return cmp.Or(f.Config, defaultConfig) }
 
-// ask runs work against the manager and returns the exit status. The first signal cancels it.
+// ask runs work against the manager and returns the exit status. The first signal cancels the work.
 func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.Client) error) int {
 	api, err := f.client()
 	if err != nil {
@@ -268,8 +268,8 @@ func (f *managerFlags) status(err error, s streams) int {
 	return reportError(err, exitFailed, f.JSON, s)
 }
 
-// withFolderAdvice adds advice to err if the answers of the folder's managers show that the folder
-// is outdated.
+// withFolderAdvice adds advice to err if the command has used a cluster folder, and the managers'
+// refusals show that this folder is outdated.
 func (f *managerFlags) withFolderAdvice(err error) error {
 	at := f.choice()
 	if at.folder == "" {

@@ -63,8 +63,9 @@ func (s streams) outputError() error {
 	return o.err
 }
 
-// exitStatus returns the status with which a command exits. If its output is incomplete, that is a
-// failure, and the user is told what has become of the change.
+// exitStatus returns the status with which a command exits. If the command's output could not be
+// written in full, exitStatus returns a failure, and tells the user whether the command has made
+// its change.
 func (s streams) exitStatus(status int, e effect) int {
 	err := s.outputError()
 	if err == nil {

@@ -115,9 +115,9 @@ func (f *userFlags) findIn(all cluster.Users) (cluster.User, bool) {
 	return all.Users[i], true
 }
 
-// edit sends an edit, and records in f.unchanged if the edit has made no difference. The manager
-// doesn't say whether a password that replaces all others is a new one, so that always counts as a
-// change.
+// edit sends a change of a user to the manager, and sets f.unchanged if the change has made no
+// difference. Setting a password that replaces all others always counts as a change, because the
+// manager doesn't say whether that password differs from the old one.
 func (f *userFlags) edit(ctx context.Context, api *client.Client, edit cluster.UserEdit) (cluster.Users, error) {
 	before, _ := api.Users(ctx) // if this fails, the edit counts as a change
 	after, err := api.EditUser(ctx, f.Name, edit)

@@ -35,7 +35,7 @@ type waitCommand struct {
 	IgnoreClients    bool   `hidden:"" help:"Don't wait until new clients can work."`
 	Turn             string `hidden:"" placeholder:"NODE" help:"Don't wait for the problems that a restart of this node may cure."`
 
-	// The field also is a hook for other commands that wait. It returns additional unmet
+	// The field named "also" is a hook for other commands that wait. It returns additional unmet
 	// conditions.
 	also func(client.Status) []string
 	// hasTimedOut lets other commands that wait distinguish a timeout from an
@@ -172,14 +172,15 @@ func (c *waitCommand) poll(
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
-		// Don't trust a check from before this command began, because a manager may have been
-		// stopped since.
+		// Don't trust the leader's check of the other managers if it dates from before this command
+		// began, because a manager may have been stopped since.
 		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed {
 			missing = append(missing, "the managers have not been checked since this command began")
 		}
 	}
 	if c.Settled {
-		// A restart in place also waits with --healthy, which doesn't ignore the disk.
+		// Ignoring a stalled disk is only safe if the node hands over first. A restart in place has
+		// no handover, but it also waits with --healthy, which doesn't ignore the disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// A rolling restart or upgrade waits for a settled cluster, but it may itself be the cure for a
-// problem. This file removes such problems from a status.
+// A rolling restart or upgrade waits for a settled cluster. But the restart or upgrade may be the
+// very cure for a problem that keeps the cluster from settling. The functions in this file remove
+// such problems from a status, so that the wait ignores them.
 
 // ignoringFullCaches returns the status without the problems of cache buckets that are out of
 // memory, including the replicas that lag as a result. Under release 0.7, tombstones fill a cache
@@ -128,8 +129,9 @@ func notPersisting(status client.Status) (nodes []string) {
 }
 
 // checkCertificates refuses rolling work while an engine has a bad certificate, because the work
-// would stop replication. Replications verify those certificates as clients do, so they only keep
-// working until they have to reconnect, which every restart of an engine or an agent causes.
+// would stop replication. Replications verify the engines' certificates, just as clients do. So
+// with a bad certificate, a replication only keeps working until it has to reconnect, and every
+// restart of an engine or an agent makes it reconnect.
 //
 // The work is allowed if only one engine has the problem, and the work includes an operator's
 // command or a reboot. That node goes first, and the command or the reboot may fix its certificate.

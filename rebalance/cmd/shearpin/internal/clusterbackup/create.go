@@ -157,7 +157,8 @@ func (j *Job) emptiedVBuckets(ctx context.Context, uuid string) (vbs []uint16, k
 	return nil, false
 }
 
-// Report records an attempt to back up a bucket with the manager, even if ctx has ended.
+// Report tells the manager the outcome of an attempt to back up a bucket. It sends the report even
+// if ctx has ended.
 func Report(ctx context.Context, manager *client.Client, bucket string, made backup.Created, failed error, warn func(string)) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
 	defer cancel()

@@ -113,9 +113,10 @@ func loadSettings(folder string) (all []*settings, err error) {
 	return all, err
 }
 
-// BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other
-// folders. The error describes any problem with the saved settings or stores, or which buckets lack
-// a folder. A bucket that was deleted during its first backup only gets a warning.
+// BucketFolders returns the buckets' folders if folder is the backup of a whole cluster. For any
+// other folder, it returns nothing. The error describes any problem with the saved settings or
+// stores, and names the buckets that lack a folder. If a bucket was deleted during its first
+// backup, its missing folder only causes a warning.
 func BucketFolders(ctx context.Context, folder string, warn func(string)) (folders []string, err error) {
 	names, err := bucketNames(ctx, folder)
 	if err != nil {
@@ -155,8 +156,8 @@ func checkStore(ctx context.Context, path string) error {
 	return nil
 }
 
-// missingBuckets returns an error for each bucket of the newest settings that is missing from the
-// argument names. Each error's text begins with the argument complaint.
+// missingBuckets returns an error for each bucket that the newest saved settings list, but that is
+// missing from the argument names. Each error's text begins with the argument complaint.
 func missingBuckets(all []*settings, names []string, complaint string) (err error) {
 	for _, s := range all[max(0, len(all)-1):] {
 		for _, b := range s.Buckets {

@@ -107,7 +107,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	return done, errors.Join(err, j.markUnfinished(ctx, mark))
 }
 
-// markUnfinished records with the manager that the restore is unfinished, and where its folder is.
+// markUnfinished tells the manager that a restore is unfinished, and which folder the restore reads
+// from.
 func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err error) {
 	if mark.Folder, err = filepath.Abs(j.Folder); err != nil {
 		return err
@@ -125,8 +126,9 @@ func (j *Job) source(b plannedBucket) backup.Source {
 	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
 }
 
-// checkRoom measures the backups, and fails if a bucket's quota is too low. Except in a dry run, it
-// creates that bucket if necessary, so that the operator can raise its quota.
+// checkRoom measures the backups, and fails if a bucket's quota is too low for the documents in its
+// backup. If that bucket doesn't exist yet, checkRoom creates it, so that the operator can raise
+// its quota. A dry run creates nothing.
 func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]
@@ -179,8 +181,8 @@ func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, dryRun bool) (
 	return backup.Restore(ctx, j.source(b), j.access(b.Name), policy, j.Progress)
 }
 
-// choose selects the cluster to restore. It never guesses, because the newest backup may be that of
-// the empty cluster that is to be filled.
+// choose selects which of the folder's clusters is restored. It never guesses: the newest backup
+// may come from the new, empty cluster into which the operator wants to restore.
 func choose(all []*settings, from, folder string) (*settings, error) {
 	chosen := slices.DeleteFunc(slices.Clone(all), func(s *settings) bool {
 		return from != "" && from != s.Cluster.UUID && from != s.Cluster.Name
@@ -288,8 +290,9 @@ func active(status cluster.Status) []cluster.Member {
 }
 
 // adapt fits a bucket's saved settings to the cluster. An existing empty bucket of that name, such
-// as the one from init, is edited to match if possible, and replaced otherwise. Its directory is
-// kept, and so is a higher quota, which the operator may have raised for this restore.
+// as the one from init, is edited to match if possible, and replaced otherwise. The existing
+// bucket's directory is kept. Its quota is kept too if it is higher than the saved quota, because
+// the operator may have raised it for this restore.
 func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 	replicas, nodes := 1, len(active(status))
 	if b.Replicas != nil {

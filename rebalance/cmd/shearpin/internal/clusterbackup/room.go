@@ -17,8 +17,8 @@ const (
 	// perCopy that of an empty vbucket.
 	perDocument = 64
 	perCopy     = 30 << 10
-	// The percentage of a quota that data may take if it can't be ejected. Engines need the rest
-	// for checkpoints and the values in use.
+	// These are the percentages of a quota that may be filled with data that can't be ejected from
+	// memory. Engines need the rest of the quota for checkpoints, and for the values in use.
 	engineShare   = 75
 	inMemoryShare = 90
 )

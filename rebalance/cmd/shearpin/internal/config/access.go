@@ -48,8 +48,8 @@ type ControlTLS struct {
 	Key         string `yaml:"key"`
 }
 
-// isWord reports whether name would appear as a single word in a log. Compiling a regular
-// expression for this would cost every command a few milliseconds and 2 MB.
+// isWord reports whether name would appear as a single word in a log. It doesn't use a regular
+// expression, because compiling one would cost every command a few milliseconds and 2 MB.
 func isWord(name string) bool {
 	inside := func(r rune) bool {
 		return unicode.IsLetter(r) || unicode.IsNumber(r) || strings.ContainsRune("._@-", r)

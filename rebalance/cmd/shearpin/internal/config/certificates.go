@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/certchain"
 )
 
-// Expiries returns when the chains expire that the configuration names. It skips files that can't
-// be read.
+// Expiries returns the expiry time of each certificate chain that the configuration names. It skips
+// files that can't be read.
 func (c *Config) Expiries() (all []cluster.CertificateExpiry) {
 	if t := c.TLS; t != nil {
 		all = append(all, c.sectionExpiries("tls", t.CA, t.Certificate)...)
@@ -50,8 +50,8 @@ func (a *Agent) Expiries() []cluster.CertificateExpiry {
 // sectionExpiries returns the expiries of a section that has the keys ca and certificate.
 //
 // A file of CAs only counts as expired once all of its CAs have, because a CA that has been
-// replaced may stay in the file. An older CA that is still in use shows in the chains that depend
-// on it.
+// replaced may stay in the file. If an older CA is still in use, its expiry is reported through the
+// certificate chains that depend on it.
 func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster.CertificateExpiry) {
 	trusted := c.certificates(caFile)
 	if len(trusted) > 0 {
@@ -60,8 +60,8 @@ func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster
 	return append(all, c.chainExpiry(section+".certificate", ownFile, trusted)...)
 }
 
-// knownCAs returns the CAs of tls and peer_tls. They stand in for the CAs of browsers, SDKs and
-// Prometheus, which the configuration doesn't name.
+// knownCAs returns the CAs of tls and peer_tls. They serve as a substitute for the CAs that
+// browsers, SDKs and Prometheus trust, because the configuration doesn't name those CAs.
 func (c *Config) knownCAs() (all []*x509.Certificate) {
 	if c.TLS != nil {
 		all = c.certificates(c.TLS.CA)
@@ -81,7 +81,8 @@ func (c *Config) chainExpiry(key, file string, trusted []*x509.Certificate) []cl
 	return []cluster.CertificateExpiry{ExpiryOf(key, certchain.Build(presented, trusted))}
 }
 
-// ExpiryOf returns when a certificate can no longer be verified by any of its chains.
+// ExpiryOf returns the expiry of a certificate, given its chains. That is the time from which none
+// of the chains can verify the certificate any more.
 func ExpiryOf(key string, chains [][]*x509.Certificate) cluster.CertificateExpiry {
 	first := certchain.FirstToExpire(chains)
 	e := cluster.CertificateExpiry{Key: key, At: first.NotAfter, Fingerprint: certchain.Fingerprint(first)}

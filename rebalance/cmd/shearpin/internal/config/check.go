@@ -41,8 +41,9 @@ func (ck *checker) errorf(field, format string, args ...any) {
 	ck.errors = append(ck.errors, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// accept reports whether the message why is empty. If not, it records the message as a validation
-// error for field.
+// accept takes the result of a check: why is the error message, or "" if the value is valid. It
+// records a non-empty message as a validation error for field, and reports whether the value is
+// valid.
 func (ck *checker) accept(field, why string) bool {
 	if why != "" {
 		ck.errorf(field, "%s", why)

@@ -8,8 +8,8 @@ import (
 )
 
 // These checks call the startup code of a manager or an agent, so that --check can't accept a
-// configuration that would fail at startup. They run last, and only if nothing else is wrong,
-// because the other checks can report the line of an error.
+// configuration that would fail at startup. They only run if all other checks have passed. The
+// other checks come first because they can report the line that an error is on.
 
 func (ck *checker) managerStart() {
 	if ck.c.invalid || len(ck.errors) > 0 {

@@ -61,8 +61,8 @@ type Config struct {
 	Compaction Compaction `yaml:"compaction"`
 	Log        Log        `yaml:"log"`
 
-	// Name identifies the cluster in the error that another cluster's manager gets when it tries to
-	// use this cluster's nodes.
+	// Name is the cluster's name. If the manager of another cluster tries to use this cluster's
+	// nodes, it gets an error that includes this name.
 	Name string `yaml:"name"`
 }
 
@@ -103,8 +103,8 @@ type PeerTLS struct {
 type Bucket struct {
 	Name     string `yaml:"name"`
 	VBuckets int    `yaml:"vbuckets"`
-	// Replicas is nil if the key is missing. A new bucket then gets [DefaultReplicas]; one that
-	// exists may have any number.
+	// Replicas is nil if the key is missing. A new bucket then gets [DefaultReplicas]; an existing
+	// bucket may have any number of replicas.
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`

@@ -120,11 +120,15 @@ func (a *Agent) checkEnginePEM(ck *checker, c *daemon.Config) {
 	}
 }
 
-// AllowEngineProblems makes [Agent.CheckFiles] only warn of two problems that needn't keep an agent
-// from starting. The first is an engine that isn't installed: an agent doesn't run the engine's
-// program, and before the engine's first start, it can't always tell that the engine has a
-// container of its own. The second is a certificate file that the engine can't parse: a running
-// engine keeps its former certificate.
+// AllowEngineProblems makes [Agent.CheckFiles] report two problems as warnings instead of errors,
+// because an agent can start despite them.
+//
+// The first problem is that the engine's program isn't installed. The agent doesn't run that
+// program, which may be installed in a separate container. Before the engine's first start, the
+// agent can't always tell whether that is the case.
+//
+// The second problem is a certificate file that the engine can't parse. A running engine then keeps
+// its previous certificate.
 func (a *Agent) AllowEngineProblems() { a.allowsEngineProblems = true }
 
 // DaemonConfig turns the section into a daemon.Config. It reads the passwords and the settings.

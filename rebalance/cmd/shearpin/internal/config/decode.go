@@ -105,8 +105,8 @@ func tooDeep(tokens token.Tokens) *token.Position {
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 
-// syntaxError records why the file is not YAML. The parser's message may quote the file, so only
-// what looks like a key is kept.
+// syntaxError records why the file is not YAML. The parser's message may quote text from the file,
+// which could be a password. So quoted text is only kept if it is one of the given keys.
 func (d *decoder) syntaxError(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
 	if at, ok := errors.AsType[yaml.Error](err); ok {

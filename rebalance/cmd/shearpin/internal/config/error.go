@@ -50,8 +50,9 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without returns e without the errors that merely follow from an error in others: those in the
-// same field, or in an enclosing or nested field.
+// without returns a copy of e that omits the errors which are mere consequences of an error in the
+// argument others. An error counts as a consequence if others has an error in the same field, or in
+// an enclosing or nested field.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)

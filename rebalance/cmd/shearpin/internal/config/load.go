@@ -45,7 +45,7 @@ func Check(path string) (c *Config, warnings Errors, err error) {
 }
 
 // Parse is [Load] for text that is in memory; path is for messages and relative paths. It also
-// makes those checks of [Check] that need no files.
+// performs the checks of [Check] that don't need to read any files.
 func Parse(path string, data []byte) (*Config, error) {
 	c, wrong := parse(path, data)
 	if len(wrong) == 0 {

@@ -16,8 +16,9 @@ import (
 // This file contains the information that managers exchange about their configurations.
 
 // RetiredManagersFile is a file next to a manager's configuration that contains the peer_tls
-// certificates of the managers that must never lead again. There is no configuration key for it,
-// because after a rollback the older release would refuse that key.
+// certificates of the managers that must never lead again. The name is fixed rather than set by a
+// configuration key, because after a rollback, the older release would refuse a key that it doesn't
+// know.
 const RetiredManagersFile = "retired-managers.pem"
 
 // Profile reads the IDs of this manager and of the retired ones. It leaves Settings empty.

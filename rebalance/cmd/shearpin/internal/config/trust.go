@@ -10,10 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// TrustManagers is like [Config.TrustControl], but trusts all managers. They share one key, except
-// while that key is being replaced, so the result also trusts any certificate with the same subject
-// from the CA of peer_tls. Agents' certificates are excluded, because a node may have any name,
-// including the managers' subject.
+// TrustManagers is like [Config.TrustControl], but trusts all managers. The managers normally share
+// one private key, but their keys differ while that key is being replaced. So the result also
+// trusts any certificate that has the managers' subject and was issued by the CA of peer_tls.
+// Agents' certificates are never trusted, because a node's name could equal the managers' subject.
 func (c *Config) TrustManagers() (*tls.Config, error) {
 	trusted, err := c.TrustControl()
 	if trusted == nil || err != nil {
@@ -64,8 +64,9 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 const maxCertificate = 1 << 20
 
 // TrustControl returns the TLS configuration for commands that find the manager through its
-// configuration file. They know the manager's certificate, so they trust exactly its key, under any
-// host name. Another manager may have a newer or older certificate for the same key. TrustControl
+// configuration file. Such commands can read the manager's certificate, so they trust exactly the
+// public key in that certificate, under any host name. They compare keys rather than certificates,
+// because another manager may have a newer or older certificate for the same key. TrustControl
 // returns nil if the listener has no TLS.
 func (c *Config) TrustControl() (*tls.Config, error) {
 	if c.Control.TLS == nil {

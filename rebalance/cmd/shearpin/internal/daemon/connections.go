@@ -35,8 +35,9 @@ func roomForConnections(openFiles uint64) uint64 {
 // max_connections.
 //
 // The other half may be too little for replication, which needs about three connections for each
-// bucket and other node. So the total is raised until the system ports have their default limit, as
-// far as openFiles allows.
+// bucket and other node. So shareConnections raises max_connections until the system ports get
+// their default number of connections, as far as the limit on open files (the argument openFiles)
+// allows.
 func shareConnections(settings object, openFiles uint64) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return
@@ -52,8 +53,8 @@ func shareConnections(settings object, openFiles uint64) {
 	settings["max_connections"], settings["system_connections"] = clients+system, system
 }
 
-// ConnectionsWarning says what is wrong with the connection limits in [Config].Settings, or
-// returns "". The daemon accepts such limits, so they are no error.
+// ConnectionsWarning says what is wrong with the connection limits in [Config].Settings, or returns
+// "". The daemon accepts such limits, so they only cause a warning.
 func (c *Config) ConnectionsWarning() string {
 	settings := c.ownSettings()
 	all := countOr(settings["max_connections"], defaultConnections)
@@ -81,10 +82,11 @@ func (c *Config) ownSettings() object {
 }
 
 // fitConnections lowers the connection limits in settings, so that clients can't use up the
-// descriptors that the daemon needs for its disk. If it had to, it returns a warning.
+// descriptors that the daemon needs for its disk. It returns a warning if it has lowered a limit.
 //
-// The daemon tries the same by itself, but fails with few descriptors: near 7,000 it leaves nearly
-// no connections for clients, and below its reserve their limit wraps around.
+// The daemon also tries to lower its limits, but gets them wrong if it has few descriptors. With
+// about 7,000 descriptors, it leaves almost no connections for clients. With fewer descriptors than
+// it reserves for itself, the clients' limit wraps around.
 func fitConnections(settings object, openFiles uint64) (warning string) {
 	if openFiles == 0 || openFiles >= openfiles.Enough {
 		return ""

@@ -94,13 +94,14 @@ var errLocked = errors.New("it is locked")
 // unlock releases a lock. Nothing has been written to its file, so closing it cannot lose anything.
 func unlock(lock *os.File) { _ = lock.Close() }
 
-// prepare locks the folder and writes the files. They are checked at each start, because the daemon
-// hangs for ever if its password file is damaged.
+// prepare locks the folder and writes the files. The files are checked at each start, because the
+// daemon hangs for ever if its password file is damaged.
 func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := os.MkdirAll(c.path("log"), 0o700); err != nil {
 		return nil, err
 	}
-	// A second daemon would share the port and the buckets' files without any error.
+	// Without this lock, a second daemon could start, and would share the port and the buckets'
+	// files with the first daemon without reporting any error.
 	running, err = c.lockFolder(ctx)
 	if errors.Is(err, errLocked) {
 		return nil, fmt.Errorf("an engine is already running in %s", c.Folder)

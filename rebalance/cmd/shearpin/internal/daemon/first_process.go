@@ -12,9 +12,10 @@ import (
 )
 
 // RunAsChild runs the daemon as a child, passes signals on to it, and returns its exit status as a
-// shell would. It is for process 1 of a container, which can't be replaced with the daemon: the
-// kernel would drop a SIGTERM until the daemon has its handler, and would kill the recorder of its
-// errors before that has read the last one. errOut must not block.
+// shell would. It is used when this is process 1 of a container. The daemon must not replace
+// process 1, for two reasons. The kernel would drop any SIGTERM that arrives before the daemon has
+// installed its signal handler. And when the daemon exits, the kernel would kill the process that
+// records the daemon's errors, before that process has read the last error. errOut must not block.
 func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOut io.Writer) (status int, err error) {
 	running, err := c.checkAndPrepare(ctx, errOut)
 	if err != nil {
@@ -61,11 +62,12 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 	}
 }
 
-// noteStopping tells the agent that the engine was told to shut down, as the engine's unit does.
-// The manager then waits longer before a failover.
+// noteStopping tells the agent that the engine was told to shut down. Under systemd, the engine's
+// unit leaves the same note. The manager then waits longer before a failover.
 func (c *Config) noteStopping() error { return writeNote(c.path(hoststat.StoppingFile), "") }
 
-// NoteCleanExit tells the agent that the engine didn't crash, as the engine's unit does.
+// NoteCleanExit tells the agent that the engine has exited without crashing. Under systemd, the
+// engine's unit leaves the same note.
 func (c *Config) NoteCleanExit() error {
 	return errors.Join(c.noteStopping(), writeNote(c.path(hoststat.StoppedFile), ""))
 }

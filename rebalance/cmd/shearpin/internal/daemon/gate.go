@@ -27,8 +27,8 @@ import (
 type gate struct {
 	// Start uniquely identifies the engine start that closed the buckets.
 	Start string `json:"start,omitempty"`
-	// Closed are the buckets that the engine had before that start, and that haven't been admitted
-	// since. Open are its other buckets.
+	// Closed lists the buckets that the engine already had before its latest start, and that
+	// haven't admitted clients since. Open lists the engine's other buckets.
 	Closed []string `json:"closed,omitempty"`
 	Open   []string `json:"open,omitempty"`
 }
@@ -102,8 +102,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	// Read the gate after connecting and before querying. The gate names one start of the engine,
-	// and in this order the answers are sure to come from that start.
+	// Read the gate after connecting and before querying. A gate belongs to one start of the
+	// engine. This order ensures that the answers to the queries come from the same start as the
+	// gate.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}
@@ -148,8 +149,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 // it would close the connection.
 const noBucket = "@no bucket@"
 
-// admitsClients reports whether a bucket admits clients. A config-only bucket doesn't: the engine
-// may load outdated copies into it at any time, and its connections stay open.
+// admitsClients reports whether a bucket admits clients. A config-only bucket never counts as
+// admitting clients, because the engine may load outdated copies into it at any time, without
+// closing the bucket's connections.
 func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {

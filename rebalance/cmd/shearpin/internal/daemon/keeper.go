@@ -34,7 +34,8 @@ const (
 	logInterval = time.Minute
 )
 
-// notRunning stands for all failures to reach the daemon, which differ in their details.
+// notRunning is the one text that is used for every failure to reach the daemon, whatever the
+// details of the error.
 const notRunning = "the engine is not running"
 
 var errNeverStarted = errors.New("the engine has never been started")
@@ -62,7 +63,7 @@ type Keeper struct {
 	users  []byte
 	client *kv.Client
 	// applied is the digest of the configuration that was last sent to the daemon on this
-	// connection. usersKnown means that the daemon has loaded the content of users.
+	// connection. usersKnown means that the daemon has loaded the accounts in the field users.
 	applied    [sha256.Size]byte
 	usersKnown bool
 	// gate is the gate that the daemon has loaded; nil until it has been read on this connection.
@@ -97,8 +98,9 @@ func (k *Keeper) Refuse(err error) {
 // is as in [hoststat.ProblemKindFile], and text is empty if all is well.
 type problemNote struct{ kind, text string }
 
-// publish writes the current problem to the files from which the agent reports it, and returns
-// their content. last is their content so far.
+// publish writes the current problem to the files that the agent reads and reports from. The
+// argument last is what those files contained before the call, and the result is what they contain
+// afterwards.
 func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNote {
 	if refusal := k.refusal.Load(); refusal != nil {
 		problem = problemNote{hoststat.OtherProblem, *refusal}
@@ -223,8 +225,8 @@ func (k *Keeper) disconnect() {
 	k.gate = nil
 }
 
-// update brings the daemon up to date if it isn't. A restarted daemon needs its certificate even if
-// the files can't be written, so one failed step does not stop the others.
+// update brings the daemon up to date, if necessary. A failed step doesn't stop the other steps,
+// because a restarted daemon needs its certificate even if the files can't be written.
 func (k *Keeper) update(ctx context.Context) (updated bool, err error) {
 	wanted, err := k.config.Load().digest()
 	if err != nil || wanted == k.applied {

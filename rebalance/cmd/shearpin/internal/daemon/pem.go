@@ -56,7 +56,8 @@ func checkBlock(label string, rest []string) error {
 	}
 	content, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(strings.Join(body, " ")), ""))
 	if err == nil && label == "CERTIFICATE" {
-		// Only the outline is checked, because Go refuses some certificates that OpenSSL accepts.
+		// Check only the certificate's outer structure. Parsing it fully would be too strict,
+		// because Go refuses some certificates that OpenSSL accepts.
 		_, err = asn1.Unmarshal(content, new(struct{ Signed, Algorithm, Signature asn1.RawValue }))
 	}
 	if err != nil || len(content) == 0 {

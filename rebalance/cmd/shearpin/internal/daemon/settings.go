@@ -158,9 +158,9 @@ func merge(defaults, given object) object {
 }
 
 // fallbackSalt returns the secret from which the daemon derives salts for users that don't exist.
-// To look real, these salts must survive restarts and be the same on all nodes. But anybody can
-// request such a salt and use it to test guesses of the secret, so the secret is only based on the
-// cluster's password if that password is long.
+// To look real, these salts must survive restarts and be the same on all nodes. Deriving the secret
+// from the cluster's password achieves that. But anybody can request such a salt, and use it to
+// test guesses of the secret. So the cluster's password is only used if it is long.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
 	if len(c.Passwords[0]) >= len(keeperPassword) {
@@ -182,8 +182,8 @@ func SplitAddr(addr string) (host string, port uint64, err error) {
 	return host, port, nil
 }
 
-// port returns the settings for one port, and marks it as required. By default, the daemon would
-// start without a port that is taken.
+// port returns the settings for one port, and marks it as required. Otherwise, if another process
+// had taken the port, the daemon would start without it.
 func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
 	host, number, err := SplitAddr(addr)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 )
 
 // launch is the content of launchFile: the facts about the engine's process that its settings
-// depend on. The agent writes these settings too, but may have other files and limits. The fields
-// are zero if they are unknown.
+// depend on. The agent also writes the engine's settings, and needs this record because its own
+// process may see other files and have other limits. The fields are zero if they are unknown.
 type launch struct {
 	// Root is the folder of the installation.
 	Root      string `json:"root"`
@@ -29,9 +29,10 @@ func (c *Config) readLaunch() (l launch) {
 	return l
 }
 
-// recordSurroundings tells the agent what the engine's process sees. A failure, as on a full disk
-// or without cgroups, doesn't prevent the start: the agent then reports the memory of the whole
-// machine, and the engine keeps the connection limits that it had.
+// recordSurroundings writes files that tell the agent about the engine's process: its cgroup, its
+// container, its installation and its limit on open files. A failure, as on a full disk or without
+// cgroups, doesn't prevent the start: the agent then reports the memory of the whole machine, and
+// the engine keeps the connection limits that it had.
 func (c *Config) recordSurroundings() {
 	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
 		_ = replace(c.path(hoststat.CgroupFile), own)
@@ -58,8 +59,8 @@ func noteContainer(folder string, container hoststat.Container) error {
 // containerInterval is the time between two measurements of the engine's container.
 const containerInterval = 5 * time.Second
 
-// watchContainer keeps the record of the engine's container up to date until stop is called.
-// Without a memory limit nothing changes, so nothing is written.
+// watchContainer keeps the record of the engine's container up to date until stop is called. If the
+// container has no memory limit, the measurements never change, so nothing is written.
 func watchContainer(ctx context.Context, folder string) (stop func()) {
 	ctx, stop = context.WithCancel(ctx)
 	go func() { // nobody waits for it, because the disk may hang
@@ -74,8 +75,8 @@ func watchContainer(ctx context.Context, folder string) (stop func()) {
 
 // MayBeInOtherContainer reports whether the daemon's executable is missing here, but may exist
 // where the engine runs. After the engine's first start, its folder records whether it runs in
-// another container. Before that, the only clue is that this is process 1, and so has a container
-// to itself.
+// another container. Before that first start, the only clue is whether this process is process 1.
+// If so, it has a container to itself, and the engine may be in another container.
 func (c *Config) MayBeInOtherContainer() bool {
 	_, err := os.Stat(c.Command)
 	return os.IsNotExist(err) && (os.Getpid() == 1 || hoststat.New(c.Folder).InOtherContainer())

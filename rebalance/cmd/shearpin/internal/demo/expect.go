@@ -66,9 +66,9 @@ type expectation struct {
 	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a
 	// second rebalance must complete.
 	fails bool
-	// restarts means that consumer connections must restart at least once, even though their exits
-	// aren't observed. Setting firstExit also requires a restart. If neither field is set, there
-	// must be no restarts.
+	// The field restarts means that consumer connections must restart at least once, even though
+	// the demo doesn't observe their exits. Setting firstExit also requires a restart. If neither
+	// field is set, there must be no restarts.
 	restarts bool
 }
 

@@ -21,8 +21,8 @@ const KillNode = "kill-node"
 // defaults.
 var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
-// lossWindow is how long before the kill a plain write may have been acknowledged, and
-// still be lost.
+// lossWindow limits which plain writes may be lost when a node is killed: only those that were
+// acknowledged at most this long before the kill.
 const lossWindow = time.Second
 
 // Healing describes how the cluster recovered from the loss of a node.

@@ -194,9 +194,9 @@ func (o *Options) keptNodes() []string {
 // minQuota is the smallest memory quota of the bucket on each node, in bytes.
 const minQuota = 256 << 20
 
-// quota returns the bucket's memory quota on each node, in bytes. The quota is large enough for all
-// documents. No node holds two copies of a vbucket, so that is always enough, however many nodes
-// leave and whatever a rebalance moves.
+// quota returns the bucket's memory quota on each node, in bytes. The quota is large enough for one
+// copy of every document. That is always enough, however many nodes leave and whatever a rebalance
+// moves, because no node holds two copies of a vbucket.
 func (o *Options) quota() int64 {
 	key := workload.Content{}.Key(o.Docs)
 	return max(minQuota, kvnode.QuotaFor(o.Docs, len(key)+o.ValueSize))

@@ -36,8 +36,8 @@ const (
 	resumeTimeout = 60 * time.Second
 	// pollInterval is the interval at which the demo polls for the resumed rebalance.
 	pollInterval = 20 * time.Millisecond
-	// maxFaultFraction is the largest fraction of the moves that may be done when a process is
-	// lost. The seed determines the actual fraction.
+	// maxFaultFraction limits how late in a rebalance a process is killed or frozen: at most this
+	// fraction of the moves is done by then. The seed determines the actual fraction.
 	maxFaultFraction = 0.7
 	// stepDownTimeout is how long a manager that was replaced may take to notice that, and to exit.
 	stepDownTimeout = 30 * time.Second
@@ -172,8 +172,8 @@ func (mp *multiProcess) followUntil(
 	return at, err
 }
 
-// startSuccessor replaces the manager. A frozen manager still holds the store's lock, so the next
-// one gets a copy.
+// startSuccessor replaces the manager. A frozen manager still holds the store's lock, so its
+// successor gets a copy of the store.
 func (mp *multiProcess) startSuccessor(ctx context.Context, freeze bool) error {
 	store := processes.DefaultStore
 	if freeze {

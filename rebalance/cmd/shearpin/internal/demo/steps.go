@@ -106,9 +106,9 @@ func (d *Demo) recordFault(seen *observations, reported time.Time) {
 	}
 }
 
-// noticeableAt returns the earliest time at which the fault could be noticed. A missing answer only
-// becomes a fault when it times out and the connection crashes. exits lists the exits of
-// connections.
+// noticeableAt returns the earliest time at which the fault could be noticed. Most faults are
+// noticeable at once, but a missing response is only noticed when the request times out and the
+// connection crashes. The argument exits lists the exits of connections.
 func noticeableAt(f *fault.Record, exits []exit) (at time.Time, known bool) {
 	switch {
 	case f.Kind != fault.NoAddResponse:

@@ -110,8 +110,8 @@ func (c *Cluster) ChangeCommand() string {
 // unfinished work, so checkIntent refuses a request that doesn't ask for it.
 //
 // A request to retire a further machine is allowed, because that machine's failure may be what
-// blocks the unfinished work. Unless the machine was only just joining, it is added to
-// [Request].PresumedDown, and the plan checks that it really is down.
+// blocks the unfinished work. That further machine is added to [Request].PresumedDown, and the plan
+// checks that it really is down. The exception is a machine that was only just joining.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
@@ -130,8 +130,8 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 }
 
 // Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports
-// whether a [Change] is needed. If not, it has changed nothing, and the caller should use
-// [Cluster.Add].
+// whether a [Change] is needed. If no Change is needed, Alter has modified nothing, and the caller
+// should use [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
 	repeats := !grows && c.repeats(retire, hosts, managers)
@@ -187,8 +187,8 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	return true, c.checkChange(grows)
 }
 
-// repeats reports whether a request just repeats the latest change. After that change has finished,
-// retiring a reused name is a new request.
+// repeats reports whether a request just repeats the latest change. Once that change has finished,
+// a request to retire a name that a new host has reused is not a repeat: it refers to the new host.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || (len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd)) {
 		return false

@@ -8,9 +8,9 @@ import (
 // Several operators may have copies of a folder, so the machines record which copy is current. A
 // plan adds a line with a random ID to the folder's history before it changes the first machine,
 // and another line when it has finished. Both times it sends the history to all machines that are
-// up. A folder descends from the cluster's last change if its history contains the last line of
-// each machine's history. None of this needs a leader or a quorum. Releases before 0.7 keep no
-// history, either in the folder or in /var/lib/shearpin-machines.
+// up. A copy of the folder is up to date if its history contains the last line of each machine's
+// history. None of this needs a leader or a quorum. Releases before 0.7 keep no history, either in
+// the folder or in /var/lib/shearpin-machines.
 const (
 	History = "history"
 	// Rebuilt marks a private folder that was rebuilt from the machines' files. Such a folder

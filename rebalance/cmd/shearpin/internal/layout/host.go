@@ -40,7 +40,8 @@ func IsHost(text string) bool {
 	return (err == nil && ip.Zone() == "") || hostCharacters().MatchString(text)
 }
 
-// pasted names the invisible characters that come along with copied text.
+// pasted gives names to the invisible characters that are often included by accident when text is
+// copied and pasted.
 var pasted = map[rune]string{
 	'\r': "a carriage return", '\uFEFF': "a byte order mark", '\u00A0': "a no-break space", '\u200B': "a zero-width space", ' ': "a space",
 }

@@ -25,8 +25,9 @@ import (
 type Cluster struct {
 	Format int    `json:"format"`
 	Hosts  []Host `json:"hosts"`
-	// Managers is the number of hosts, from the start of Hosts, that also run a manager: 1, or 3
-	// with etcd. Retiring hosts may leave fewer hosts than that.
+	// Managers is the number of hosts that also run a manager: 1, or 3 with etcd. Those hosts come
+	// first in Hosts. After hosts have been retired, the cluster may have fewer hosts than this
+	// number.
 	Managers int `json:"managers"`
 	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the
 	// first bucket.
@@ -75,8 +76,8 @@ type Request struct {
 	PresumedDown []Host
 }
 
-// New returns a cluster without hosts. The user is @ns_server, the only one that may open streams
-// when a bucket is nearly out of memory.
+// New returns a cluster without hosts. Its login on the engines is @ns_server, because that is the
+// only user who may open streams when a bucket is nearly out of memory.
 func New(managers int, daemon, bucket string) *Cluster {
 	return &Cluster{
 		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort,
@@ -90,8 +91,9 @@ const (
 	Private     = "_private"
 	Description = "cluster.json"
 	// format is the newest version of the folder's format. Format 1 has neither User nor
-	// SystemPort. A folder in that format keeps it, so that the release that created the folder can
-	// still use it, until the folder needs Addresses or a Change, which require format 3.
+	// SystemPort. A folder in format 1 stays in that format, so that the release that created the
+	// folder can still use it. The folder is only converted once it needs Addresses or a Change,
+	// which require format 3.
 	format = 3
 )
 
@@ -178,8 +180,8 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// An interrupted first call has not written cluster.json yet. The file is only required if
-	// there are folders of unknown hosts.
+	// cluster.json may be missing just because the command that created the folder was interrupted.
+	// So only require that file if there are folders for hosts that c doesn't list.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {

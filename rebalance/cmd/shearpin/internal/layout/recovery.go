@@ -27,8 +27,8 @@ type Recovery struct {
 	Lost int `json:"lost,omitempty"`
 }
 
-// AllLost reports whether a recovery takes out all nodes that leave, so that none has
-// to be retired.
+// AllLost reports whether the change is a recovery, and every host that leaves is one of the lost
+// hosts. The recovery removes those nodes itself, so no node is left to retire.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
 // DeclareLost is like [Cluster.Alter], for machines whose loss has cost etcd its quorum. It reports

@@ -49,8 +49,8 @@ func (w *Writer) Write(line []byte) (int, error) {
 	isFull := w.queued >= maxQueued
 	if isFull && w.dropped == 0 {
 		w.await(fullTimeout)
-		// Only carry on if half of the queue is free again. Otherwise a slow reader would make
-		// Write block every few lines.
+		// Treat the queue as full until half of it is free again. Otherwise a slow reader would
+		// make Write block every few lines.
 		isFull = w.queued > maxQueued/2
 	}
 	if isFull || w.dropped > 0 {

@@ -113,8 +113,8 @@ func sentenceOf(e cluster.LoggedEvent) string {
 	})
 }
 
-// displayUser replaces "uid 0", which is all that a unix socket reveals about a caller, with the
-// name of that user.
+// displayUser replaces a caller's description such as "uid 0" with the name of that user. A unix
+// socket only reveals the caller's user ID, not the name.
 func displayUser(who string) string {
 	if id, ok := strings.CutPrefix(who, "uid "); ok {
 		if u, err := user.LookupId(id); err == nil {

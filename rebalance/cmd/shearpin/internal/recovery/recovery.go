@@ -24,9 +24,9 @@ import (
 // Lost is the store's record of the last recovery. It is written once the lost nodes have been
 // failed over. Releases before 0.6 ignore it.
 //
-// Managers only use it to warn of lost machines that answer. So an older copy of the store at worst
-// lacks that warning, or gives it for a machine of an earlier recovery. A recovery deletes the
-// record that it inherits: see [fill].
+// Managers only use it to warn of lost machines that answer. So if the store is an outdated copy,
+// the worst outcome is that the warning is missing, or is about a machine from an earlier recovery.
+// A recovery deletes the record that it inherits from the old store: see [fill].
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
 	// WatchUntil is when managers stop probing the lost nodes' addresses, which may be reassigned
@@ -140,9 +140,9 @@ type identity struct {
 }
 
 // changeUUID gives the store a new cluster UUID, and lets the new cluster take over the survivors.
-// The new UUID is needed because agents refuse a manager whose leadership term is too low, and they
-// may have seen a higher term than an outdated store or this machine's clock would produce. Agents
-// only compare terms within one cluster.
+// Agents refuse a manager whose leadership term is lower than one that they have seen. The term
+// that an outdated store or this machine's clock produces may well be too low. A new UUID avoids
+// that refusal, because agents only compare terms within one cluster.
 func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	kept := catalog.Keep[identity](s, "identity")
 	if err := kept.Load(ctx); err != nil || kept.Last() == nil {

@@ -127,8 +127,9 @@ func (m *Manager) withTLS(listener net.Listener) net.Listener {
 	})
 }
 
-// wrongTokenLog logs requests with a wrong token, which come from an attack or a forgotten program.
-// Nothing limits their rate, so it logs at most one line a minute.
+// wrongTokenLog logs requests with a wrong token, which come from an attacker or from a program
+// that somebody forgot to update. Such requests can arrive at any rate, so wrongTokenLog writes at
+// most one line a minute.
 type wrongTokenLog struct {
 	mu    sync.Mutex
 	next  time.Time
@@ -146,8 +147,8 @@ func (l *wrongTokenLog) record(log *slog.Logger, from string, now time.Time) {
 	l.next, l.count = now.Add(time.Minute), 0
 }
 
-// serverLog receives an HTTP server's error log. Anybody who can reach the address can cause TLS
-// handshake errors, so those must not fill the log.
+// serverLog receives an HTTP server's error log. It lowers TLS handshake errors to the debug level,
+// because anybody who can reach the address could otherwise fill the log with them.
 type serverLog struct{ slog.Handler }
 
 func (l serverLog) Handle(ctx context.Context, r slog.Record) error {

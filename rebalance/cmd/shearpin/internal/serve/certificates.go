@@ -28,7 +28,8 @@ const (
 	handshakeTimeout  = 5 * time.Second
 )
 
-// expiries returns when this manager's chains expire and, if it leads, those of etcd's members.
+// expiries returns the expiry times of this manager's certificate chains. If this manager is the
+// leader, the result also includes the chains of etcd's members.
 func (m *Manager) expiries() []cluster.CertificateExpiry {
 	own, _ := m.checkOwnFiles() // fitness reports the error
 	if members := m.etcdCertificates.Load(); members != nil {
@@ -90,14 +91,15 @@ func expiringOf(standbys []etcd.Standby) (all []client.ManagerCertificate) {
 	return all
 }
 
-// watchEtcdCertificates keeps m.etcdCertificates up to date. The store's own connections can't tell
-// when etcd's certificates expire, because they stay open while those are replaced.
+// watchEtcdCertificates keeps m.etcdCertificates up to date. It opens connections of its own. The
+// store's connections stay open when etcd's certificates are replaced, so they would keep showing
+// the old certificates.
 func (m *Manager) watchEtcdCertificates(options etcd.Options) {
 	known := map[int]cluster.CertificateExpiry{}
 	for {
 		for i, endpoint := range options.Endpoints {
-			// A failure leaves the last result in place, and the survey reports a member that is
-			// down.
+			// After a failure, keep the last result for this member. If the member is down,
+			// [Manager.watchManagers] reports that.
 			if state, err := shakeHands(m.life, endpoint, options); err != nil {
 				m.log.Debug("etcd_certificate_not_checked", "endpoint", endpoint, "err", err)
 			} else if len(state.VerifiedChains) > 0 {

@@ -172,9 +172,10 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after a reload. Unless buckets are still being created,
-// it omits those that the previous configuration also listed: if such a bucket is missing, a
-// command has deleted it.
+// newBuckets returns the buckets to create after a reload. It normally omits the buckets that the
+// previous configuration also listed, because if such a bucket is missing, a command has deleted it
+// on purpose. But while the manager is still creating the configured buckets, newBuckets returns
+// all of them.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {

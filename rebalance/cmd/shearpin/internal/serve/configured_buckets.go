@@ -17,9 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file creates the configured buckets, and reports those that do not exist yet. Without them,
-// a cluster has nothing to rebalance and looks balanced, so callers must learn that they are
-// missing.
+// This file creates the configured buckets, and reports those that do not exist yet. A cluster
+// whose buckets haven't been created has nothing to rebalance, and so looks balanced. Callers must
+// therefore be told that the buckets are missing.
 
 // pendingBucket is the bucket that is being created, and why that has failed so far.
 type pendingBucket struct {
@@ -109,8 +109,8 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// A request that chooses its nodes isn't refused just because no bucket exists yet. It may
-	// remove the very node that keeps the buckets from being created.
+	// If a request says which nodes to keep or remove, don't refuse it just because no bucket
+	// exists yet. The request may remove the very node that keeps the buckets from being created.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {
@@ -130,8 +130,9 @@ const (
 // window is open.
 var errMaintenance = errors.New("there is a maintenance")
 
-// createConfigured creates a configured bucket. A maintenance window or an invalid quota prevents
-// that, but is not an error if the bucket already exists.
+// createConfigured creates a configured bucket. It creates nothing during a maintenance window, or
+// if the bucket's quota is invalid. In those cases it returns an error, unless the bucket already
+// exists.
 func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketConfig) error {
 	obstacle := checkQuota(bucket.QuotaBytes)
 	if m.cluster.Maintenance() != nil {

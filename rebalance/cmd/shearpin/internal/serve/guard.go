@@ -76,8 +76,8 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if isAdmin && (path == "/rebalances" || path == "/plan") {
 		limit = maxPlan
 	} else if isAdmin && path == "/users" && r.Method == http.MethodPatch {
-		// This request restores all users from a backup, and their records alone may reach the
-		// usual limit.
+		// This request restores all users from a backup. The users' records alone may reach the
+		// usual limit on a body's size, so double that limit.
 		limit *= 2
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, limit)
@@ -85,8 +85,9 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // check returns the reason for refusing r, or nil. On the unix socket, the Host header is only
-// checked for requests from browsers: ssh may have forwarded a port to the socket, which requires
-// no token, and any web site can point its domain name at that port.
+// checked for requests from browsers. A browser can reach the socket if ssh has forwarded a port to
+// it. The check is then needed because the socket requires no token, and any web site can point its
+// domain name at the forwarded port.
 func (g *guard) check(r *http.Request) *client.Problem {
 	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || (g.access == nil && !fromBrowser(r)), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}

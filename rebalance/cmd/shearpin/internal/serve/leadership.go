@@ -66,7 +66,8 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 // obstacle is a reason why a manager doesn't lead.
 type obstacle struct {
 	// kind is one of the values of [client.Problem].Obstacle, or empty for ObstacleOther. Commands
-	// before 1.3 recognise the other kinds by their texts, which therefore mustn't change.
+	// before 1.3 recognise every kind except ObstacleOther by the obstacle's text, so those texts
+	// mustn't change.
 	kind  string
 	text  string
 	since time.Time

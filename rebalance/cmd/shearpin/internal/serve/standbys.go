@@ -56,8 +56,8 @@ func (r roster) isTaken(url string) bool {
 	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
 }
 
-// missingURLs returns the listed managers that aren't running, or nil if it is unclear which they
-// are.
+// missingURLs returns the URLs of the configured managers that aren't running. It returns nil if it
+// can't tell which managers those are.
 func missingURLs(listed []string, now *client.Managers) (missing []string) {
 	for _, url := range listed {
 		if url != now.Leader.URL && !slices.ContainsFunc(now.Standbys, func(s client.Manager) bool { return s.URL == url }) {

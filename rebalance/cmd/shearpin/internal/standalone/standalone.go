@@ -191,8 +191,9 @@ func (s source) Manifest(_ context.Context, bucket string) (collections.Manifest
 	return collections.Parse(text)
 }
 
-// Change edits the bucket's manifest. Concurrent calls need no lock, because the node accepts only
-// one successor of each manifest. A call that loses the race reads the manifest again and retries.
+// Change edits the bucket's manifest. Concurrent calls need no lock: if two calls edit the same
+// version of the manifest, the node accepts only one of the results. The call that loses the race
+// reads the manifest again and retries.
 func (s source) Change(ctx context.Context, bucket string, _ mgmt.Author, edit collections.Edit) (uid uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
 	defer cancel()

@@ -44,9 +44,9 @@ func (t *Trace) Handler() slog.Handler {
 	}
 }
 
-// handler makes each record's time relative to the start of the trace. It has to happen here,
-// because the JSON handler drops the monotonic reading; rename then prints the difference in
-// nanoseconds.
+// handler makes each record's time relative to the start of the trace. The conversion can't wait
+// for the JSON handler, which drops the monotonic clock reading. The function [rename] later prints
+// the relative time in nanoseconds.
 type handler struct {
 	start time.Time
 	slog.Handler

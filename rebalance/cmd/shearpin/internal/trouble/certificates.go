@@ -9,8 +9,8 @@ import (
 )
 
 // certificates warns of the managers' certificates that have expired, or soon will. Each
-// certificate is only mentioned once, although several settings and machines may depend on it. So
-// the result leaves out the certificates that [Warnings] covers.
+// certificate is only mentioned once, although several settings and machines may depend on it. For
+// the same reason, the result leaves out the certificates that [Warnings] already mentions.
 func certificates(s client.Status, now time.Time) (found []Finding) {
 	config := s.Configuration
 	if len(config.Certificates) == 0 { // a manager before 1.3 only reports texts
@@ -19,8 +19,9 @@ func certificates(s client.Status, now time.Time) (found []Finding) {
 		}
 		return found
 	}
-	// firstKey has the key under which a certificate is mentioned, by its fingerprint. The key is
-	// empty for a certificate that a node's warning mentions.
+	// firstKey maps a certificate's fingerprint to the configuration key under which the
+	// certificate is mentioned. The configuration key is empty if a node's warning already mentions
+	// the certificate.
 	firstKey := map[string]string{}
 	for _, w := range s.Warnings {
 		firstKey[w.Fingerprint] = ""

@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Deleted says how to restore the documents that keep-copy has deleted, and no others. A restore
-// leaves existing documents alone, so the sources can be tried one after another.
+// Deleted says how to restore exactly those documents that keep-copy has deleted. It may suggest
+// several sources to restore from. The operator can try one after another, because a restore
+// doesn't overwrite existing documents.
 func Deleted(all []cluster.DeletedDocuments) (found []Finding) {
 	for _, d := range all {
 		addSource := func(text, folder string) {

@@ -142,7 +142,8 @@ func Replicas(b cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// IsTemporary reports whether a vbucket is only held until its nodes answer again.
+// IsTemporary reports whether a vbucket that is held for this reason will be released as soon as
+// its nodes answer again.
 func IsTemporary(kind cluster.HoldKind) bool {
 	return kind == cluster.HeldWaiting || kind == cluster.HeldUnknown
 }

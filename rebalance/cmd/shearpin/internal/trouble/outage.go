@@ -75,7 +75,8 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 	return explained, rest
 }
 
-// wordsOf splits a text from a manager before 1.3, which names nodes nowhere else.
+// wordsOf splits a problem's text into words, so that node names can be found in it. Managers
+// before 1.3 only name the affected nodes in that text.
 func wordsOf(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
 }

@@ -42,7 +42,9 @@ func restartFlags(restart cluster.RollingRestart) (flags []string) {
 // takenOut returns the node that a rolling restart has failed over, or "".
 func takenOut(s cluster.Status) string {
 	candidates := []string{s.RollingRestart.Node}
-	// A command or a manager before 1.3 doesn't record the node. The last report may then show it.
+	// If the command or the manager is older than 1.3, the record of the rolling restart doesn't
+	// name the node. The last report may name it instead, if that report is about the restart's
+	// graceful failover.
 	if last := s.LastReport; s.RollingRestart.Node == "" && last != nil &&
 		last.Type == cluster.GracefulFailoverType && last.Reason == RestartReason {
 		candidates = last.Nodes.Eject

@@ -42,8 +42,9 @@ type Finding struct {
 	// Example is one of the affected vbuckets. Its explanation says what to do.
 	Example *VBucket `json:"example,omitempty"`
 
-	// vbuckets and condition are set if Text only gives the number of a bucket's vbuckets in some
-	// condition. They allow the finding to be merged with those of other buckets.
+	// The fields vbuckets and condition are set if Text only says that some number of a bucket's
+	// vbuckets are in some condition. These fields allow the finding to be merged with the findings
+	// of other buckets.
 	vbuckets  int
 	condition string
 }
@@ -66,8 +67,9 @@ func vbucketFinding(level Level, bucket string, vbuckets int, condition string) 
 	return f
 }
 
-// Buckets collects the findings of all buckets, except for the consequences of the [Outage]. A
-// condition that many buckets share has one cause, such as a failover, and becomes one finding.
+// Buckets collects the findings of all buckets, except for the consequences of the [Outage]. If
+// many buckets are in the same condition, they are reported in one finding, because the condition
+// has a single cause, such as a failover.
 func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found []Finding) {
 	var all []Finding
 	buckets, vbuckets := map[string]int{}, map[string]int{}
@@ -294,13 +296,14 @@ func (r *Report) rebalance(s cluster.Status) {
 	for _, b := range s.Buckets {
 		moving += b.Map.Moving
 	}
-	// Other advice comes first, because a rebalance fails while its nodes are down.
+	// Only advise a rebalance if there is no other advice to follow first, because a rebalance
+	// fails while its nodes are down.
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
 	// The advice must name the nodes that the last rebalance should have emptied, or a new
-	// rebalance would give them vbuckets again. A graceful failover is an exception: its nodes are
-	// only active if an operator has added them back.
+	// rebalance would give them vbuckets again. The nodes of a graceful failover are an exception:
+	// if they are active members now, an operator has added them back.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

@@ -96,8 +96,9 @@ type Callers struct {
 }
 
 // Check refuses requests that a web page could make a browser on this machine send. A page can
-// point a domain name of its own at this machine, but then the Host and Origin headers give it
-// away, and it cannot send JSON without a preflight request. status is the HTTP status for err.
+// point its own domain name at this machine, but the Host and Origin headers then reveal that name.
+// A page also cannot send JSON without a preflight request. The result status is the HTTP status
+// for err.
 func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	origin, kind := r.Header.Get("Origin"), r.Header.Get("Content-Type")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead

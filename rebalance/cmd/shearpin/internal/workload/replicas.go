@@ -58,7 +58,8 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 		clients[node.Name] = client
 	}
 
-	// A round isn't cancelled with ctx, so that the result of the last round survives the deadline.
+	// Don't cancel a round of comparisons when ctx ends. The round that is running at the deadline
+	// must finish, so that its result can be returned.
 	var backoff timing.Backoff
 	open := pairs(chains)
 	for {

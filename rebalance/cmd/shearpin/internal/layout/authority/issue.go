@@ -43,7 +43,8 @@ func Issue(c *layout.Cluster, privateDir string, renew bool) error {
 	return err
 }
 
-// CutShort returns when the CA expires, and whether that shortens the lifetime of new certificates.
+// CutShort returns when the CA expires. The result short is true if the CA expires before a new
+// certificate would reach the end of its usual lifetime.
 func CutShort(dir string) (end time.Time, short bool, err error) {
 	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, layout.Private, "ca.pem"), filepath.Join(dir, layout.Private, "ca.key"))
 	if err != nil {

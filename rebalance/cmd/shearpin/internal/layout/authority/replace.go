@@ -33,7 +33,8 @@ func authorities(c *layout.Cluster) []authority {
 }
 
 // Trusted returns the path, relative to the private folder, from which a machine's CA file is
-// copied. That path is the argument usual, except while the CAs are being replaced.
+// copied. Normally it returns the argument usual unchanged. The path only differs while the CAs are
+// being replaced.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)
@@ -198,8 +199,8 @@ func Install(c *layout.Cluster, dir string) error {
 				return err
 			}
 		}
-		// Make the deletions durable: an old key that reappeared after a power cut would be kept,
-		// and not match its new certificate.
+		// Make the deletions durable. If an old key reappeared after a power cut, it would be kept,
+		// although it doesn't match the new certificate.
 		if err := atomicfile.SyncDir(filepath.Join(dir, h.Name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -211,8 +212,8 @@ func Install(c *layout.Cluster, dir string) error {
 	return os.RemoveAll(installed)
 }
 
-// ReplaceEtcd replaces the CA of etcd in one step, which locks out all members that keep their
-// certificates. It creates the new CA in the folder draft.
+// ReplaceEtcd replaces etcd's CA in one step, which locks out every member that still has a
+// certificate from the old CA. The argument draft is the folder in which the new CA is created.
 func ReplaceEtcd(privateDir, draft string) error {
 	if _, err := transport.Issue(draft, transport.Pairs{}); err != nil {
 		return err

@@ -45,8 +45,8 @@ var listKeys = []string{"nodes", "managers", "etcd.endpoints", initialCluster, i
 
 // Inheritance builds the configurations of a host that joins a running cluster.
 type Inheritance struct {
-	// Files maps the donor's path of each file that an inherited setting refers to, to that file's
-	// path in the heir's /etc/shearpin.
+	// Files lists the files that inherited settings refer to. It maps each file's path on the donor
+	// to its path in the heir's /etc/shearpin.
 	Files map[string]string
 	// Notes tell the operator where the heir differs from the donor.
 	Notes []string

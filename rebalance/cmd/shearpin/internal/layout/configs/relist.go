@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// Relist updates the entries for nodes in the file at path, which the operator may have edited,
-// from the configuration in fresh. A node that fresh lacks is removed. With managers, it also
+// Relist updates the list of nodes in the configuration file at path, which the operator may have
+// edited. For each name in the argument nodes, it copies the entry from the configuration in the
+// argument fresh, or removes the entry if fresh has none. If the argument managers is true, it also
 // copies the lists of managers and etcd members. All other keys keep their text.
 func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	var want yaml.MapSlice

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// The decisions for which a running plan calls back into this program: see operator/decide.sh.
+// This file contains the decisions that a plan's script can't make by itself. The running script
+// calls this program to make them: see operator/decide.sh.
 
 // CheckNodes fails if a machine knows of a node whose name is not in names, or whose host is not in
 // addresses. An empty addresses list is not checked. answer is either the output of nodes --json,

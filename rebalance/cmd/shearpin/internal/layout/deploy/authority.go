@@ -31,8 +31,8 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	for _, h := range hosts {
 		p.check("Check the CAs of "+h.Name, on(h, "require_node; check_cluster", pl.caFiles(h)).with(both), isUp(h))
 	}
-	// With expired certificates there may be no leading manager, and a restarted etcd member can't
-	// rejoin before the switch.
+	// Skip these steps if the certificates have expired. There may then be no leading manager, and
+	// a restarted etcd member can't rejoin until the machines have switched to the new CAs.
 	if !expired {
 		p.chooseManager("true", managers)
 		pl.requireNodes(p)

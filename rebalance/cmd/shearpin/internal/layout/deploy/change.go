@@ -78,8 +78,9 @@ func (p *Plan) recordReplacement() {
 		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
 }
 
-// startsOver reports whether a new change has the same command line as the last one, which is
-// possible if it reuses names. An operator whose command was killed in its last step may only mean
+// startsOver reports whether a new change has the same command line as the last finished change.
+// That can happen if the new machines reuse the names of the retired ones. The operator may not
+// want a new change at all: if the earlier command was killed in its last step, they may only mean
 // to continue it.
 func (pl Planner) startsOver() bool { return pl.Request.Follows == pl.ChangeCommand() }
 
@@ -132,7 +133,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 			onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
-	// The forecast has checked that the lost machines are gone, but that may have been long ago.
+	// [Planner.ForecastPlan] has already checked that the lost machines are gone. Check again,
+	// because that may have been long ago.
 	if pl.IsRecovering() {
 		pl.requireGone(p, Condition{Command: pl.untouchedCondition().Command})
 	}
@@ -169,7 +171,8 @@ func (pl Planner) removeReplaced(p *Plan) {
 	p.Steps = append(p.Steps, later.Steps...)
 }
 
-// stillThere is true if the retired host is up, and no successor has taken its address.
+// stillThere returns conditions that are true if the retired host is up, and no successor has taken
+// its address.
 func stillThere(l layout.Leaving) []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.Host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
@@ -189,9 +192,9 @@ func (pl Planner) retiredManagers() []layout.Leaving {
 	return slices.DeleteFunc(slices.Clone(pl.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !pl.IsUnfinished() })
 }
 
-// moveTimers moves the backup timers of retired hosts to the first manager. A machine that is gone
-// can't be queried, so it is assumed to have had a timer if the cluster has backups and no other
-// machine has a timer.
+// moveTimers moves the backup timers of retired hosts to the first manager. A retired machine that
+// is unreachable can't be asked whether it had a timer. It is assumed to have had one if the
+// cluster has backups and no other machine has a timer.
 func (pl Planner) moveTimers(p *Plan) {
 	first := pl.Hosts[0]
 	var asked []string

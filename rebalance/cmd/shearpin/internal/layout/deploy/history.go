@@ -91,8 +91,8 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 }
 
 // begin adds the step that records the start of the change in the history, and so separates a
-// plan's checks from its changes. Machines that are leaving get the history too, because they may
-// be the only machines that an outdated folder lists.
+// plan's checks from its changes. Machines that are leaving get the history too. An outdated copy
+// of the folder may list no other machines, and needs their history to be recognised as outdated.
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {

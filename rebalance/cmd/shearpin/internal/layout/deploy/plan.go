@@ -178,7 +178,8 @@ func allTrue(conditions []Condition) string {
 	for _, c := range conditions {
 		test := c.Run
 		if c.On != "" {
-			// print the result, because a failing exit status could come from ssh itself
+			// Make the condition print its result. Its exit status would be ambiguous, because ssh
+			// exits with an error when the connection fails.
 			c.Run = "if " + c.Run + "; then echo yes; else echo no; fi"
 			test = "says_yes " + c.shell()
 		}

@@ -78,7 +78,8 @@ func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// owns reports whether a marker belongs to this work, which may have been typed differently.
+// owns reports whether a progress marker belongs to this work. It compares the hash in the marker's
+// name, because the same work may have been requested with a different command line.
 func (r *Rolling) owns(mark string) bool { return strings.HasSuffix(mark, r.mark("")) }
 
 // unfinishedCommand returns the command that continues the unfinished rolling work, or "".
@@ -105,8 +106,9 @@ func (r *Rolling) protectOtherWork(p *Plan) {
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
 // remaining splits hosts into those that still need the work and those that are done. In todo, the
-// host whose work was interrupted comes first, and the ailing hosts come next. Otherwise the leader
-// comes last, so that the leader changes only once.
+// host whose work was interrupted comes first, and the hosts in [Rolling].Ailing come next. The
+// leader's host comes last, unless one of those rules applies to it, so that the leader changes
+// only once.
 func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 	var first, last []layout.Host
 	for _, h := range hosts {
@@ -180,8 +182,8 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	end := pl.clearMarks() + "; echo All machines are done."
 	// After a forced install, there may be no leader to wait for or to report to.
 	if !r.Force {
-		// Ignore client problems, or one that the work didn't cure would keep it from ever
-		// finishing.
+		// Ignore client problems in this last wait. Otherwise a problem that the work didn't cure
+		// would keep the plan from ever finishing.
 		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
 	}
@@ -242,8 +244,9 @@ func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
-		// An upgrade restarts no engine, so it takes nothing more from clients that have a problem
-		// already. Without this, such a problem could also prevent a rollback.
+		// Ignore existing client problems. An upgrade restarts no engine, so it can't make things
+		// worse for those clients. If the plan waited for such a problem to go away, the problem
+		// could also prevent a rollback.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}

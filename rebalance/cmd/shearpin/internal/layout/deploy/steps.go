@@ -56,8 +56,8 @@ func hostFolder(h layout.Host, dir string) string { return shellPath(dir) + "/" 
 // privatePath returns a path in the private folder, quoted for the shell.
 func privatePath(dir, name string) string { return shellPath(dir) + "/" + layout.Private + "/" + name }
 
-// isUp returns a condition that skips a step if h is down. The plan then ends by asking the
-// operator to run the plan again.
+// isUp returns a condition that skips a step if h is down. If a step was skipped, the plan ends by
+// asking the operator to run it again.
 func isUp(h layout.Host) Condition { return Condition{locally("up_or_skipped", h.Address), "it is up"} }
 
 func (p *Plan) add(name string, command Command, conditions ...Condition) {
@@ -171,8 +171,8 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	// Require a manager's machine: a new, unused machine also responds, but can't confirm that the
-	// folder is up to date.
+	// Require that the machine of an existing manager responds. A response from a new, unused
+	// machine isn't enough, because that machine can't confirm that the folder is up to date.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

@@ -25,8 +25,8 @@ type tree map[string]entry
 
 type entry struct {
 	mode fs.FileMode
-	// modified is only kept for operators with release 0.7, whose commands compare the
-	// times of files.
+	// modified is the file's modification time. It is only preserved for the sake of operators who
+	// use release 0.7, whose commands compare the modification times of files.
 	modified time.Time
 	content  []byte
 }

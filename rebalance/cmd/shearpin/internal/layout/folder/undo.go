@@ -25,8 +25,9 @@ const (
 	// BeforeCommand is the folder as it was before a command. It is restored as soon as the command
 	// has ended or, if the command was killed, by the next command.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is the folder as it was before the earliest printed script that has not changed
-	// a machine yet. It is only restored on request.
+	// BeforeScripts is the folder as it was before scripts were printed that have not changed any
+	// machine yet. If there are several such scripts, the snapshot dates from before the earliest.
+	// It is only restored on request.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
@@ -92,10 +93,10 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory copies new history lines from now into the snapshot t. It handles a plan that stopped
-// while recording its start: some machines may already have that line, so the folder must keep it.
-// The snapshot's last line is then appended again, because the last line determines whether a
-// change is unfinished.
+// keepHistory copies new history lines from the current folder (the argument now) into the snapshot
+// t. This matters if a plan has stopped while it was recording its start: some machines may already
+// have the plan's line, so the restored folder must keep that line. The snapshot's last line is
+// then appended again, because the last line determines whether a change is unfinished.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {

@@ -127,8 +127,9 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// The other machines' changes are overruled. Their lines go at the start of the history,
-	// because the last line determines whether a change is unfinished.
+	// The changes that only the other machines know of are overruled, but their lines stay in the
+	// history. Put those lines at the start, because the last line determines whether a change is
+	// unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)

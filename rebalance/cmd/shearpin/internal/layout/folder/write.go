@@ -22,8 +22,9 @@ import (
 )
 
 // clearRetired removes the keys and folders of retired hosts, so that a successor with the same
-// name gets new keys. It stores cluster.json before and after, so that an interruption neither
-// leaves a listed host without keys, nor lets a later call delete the successor's keys.
+// name gets new keys. It writes cluster.json both before and after the removal. The first write
+// ensures that an interruption can't leave a listed host without keys. The second ensures that a
+// later call won't delete the successor's keys.
 func clearRetired(c *layout.Cluster, dir string) error {
 	if c.Change == nil {
 		return nil

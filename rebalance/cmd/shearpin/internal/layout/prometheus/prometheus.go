@@ -54,7 +54,8 @@ func Write(c *layout.Cluster, dir, privateDir string) error {
 	)
 }
 
-// releasedAlerts has the start of the SHA-256 of the alerts that each earlier release wrote.
+// releasedAlerts identifies the alert files that earlier releases wrote, by the first digits of
+// each file's SHA-256.
 var releasedAlerts = map[string]string{
 	"0.5": "ed3d36c1908fc951",
 	"0.6": "f02865a610f2937b",
