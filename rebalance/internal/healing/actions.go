@@ -26,7 +26,8 @@ type attempt struct {
 	basis facts
 	seen  []cluster.IncidentStep
 	// dryRunFirst means that the attempt begins with a dry run. Starting a failover stops any
-	// running operation, which would be in vain if the failover were then refused.
+	// running operation. The dry run avoids stopping that operation for a failover that is then
+	// refused.
 	dryRunFirst bool
 	// decided is called just before the failover begins.
 	decided func(plan)
@@ -131,9 +132,9 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	return f, f.confirms(a)
 }
 
-// confirms returns why an attempt is no longer needed or allowed according to f, a later snapshot,
-// or nil. Some fields of a snapshot can only be filled in by the process, so confirms first copies
-// those from a.basis to f.
+// confirms checks an attempt against f, which is a later snapshot than a.basis. It returns why the
+// attempt is no longer needed or allowed, or nil. Some fields of a snapshot can only be filled in
+// by the healing process, so confirms first copies those fields from a.basis to f.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {

@@ -59,7 +59,7 @@ type decision struct {
 	// returns has the state of each pending return.
 	returns []plannedReturn
 
-	// releases are the final answers to send to marked nodes now.
+	// releases are the final answers to send now to nodes that have asked to stop.
 	releases []release
 	// awaitsStop means that a stop is under way, so no step may start except those of a handover.
 	awaitsStop bool
@@ -69,9 +69,10 @@ type decision struct {
 	// stopsRebalance means that any running rebalance has to be interrupted, even if an operator
 	// has started it.
 	stopsRebalance bool
-	// turns names the nodes that have the turn in this decision: the node whose handover is about
-	// to take a step, and any node whose call for permission has taken the turn earlier. The other
-	// stops wait for these nodes. The next snapshot also uses the list: see [facts.hasTurn].
+	// turns names the nodes that have the turn to stop in this decision. These are the node whose
+	// handover is about to take a step, and any node that took the turn earlier by asking for
+	// permission to stop. All other stopping nodes wait for the nodes in this list. The next
+	// snapshot also uses the list: see [facts.hasTurn].
 	turns []string
 	// queued has, by node, the reason why the node's stop is waiting. The reason is sent to the
 	// caller.
@@ -176,8 +177,8 @@ func (f *facts) obstacle(s *step) error {
 }
 
 // forbids returns why a step isn't allowed, or nil. Unlike [facts.obstacle], it ignores the running
-// operation. So it can also check a step that has already begun, and that is the running operation
-// itself.
+// operation. So forbids can also check a step that has already begun, which would otherwise count
+// as its own obstacle.
 func (f *facts) forbids(s *step) error {
 	switch {
 	case f.Maintenance && !s.ignoresMaintenance:

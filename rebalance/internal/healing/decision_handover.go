@@ -32,8 +32,9 @@ const (
 	windDownTime = 8 * time.Second
 )
 
-// turnOutcome says whether a node keeps the turn when it is released. The stored stop records the
-// turn, so the release updates the stored stop to match.
+// turnOutcome says whether a node keeps its turn to stop once it has been given its final answer.
+// The turn is recorded in the store as the node's stored stop, so giving the answer also updates
+// that record.
 type turnOutcome int
 
 const (
@@ -102,7 +103,8 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		mustAbort := d.handoverRefusal(n) != nil || !hasTime
 		d.awaitStep(mustAbort)
 	case stopPersisting:
-		// The step has a timeout, but an earlier call with a later deadline may have begun it.
+		// The wait for the disks has a timeout, but that timeout may be too long for this call,
+		// because an earlier call with a later deadline may have begun the wait.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
@@ -137,8 +139,9 @@ func (d *decision) awaitStep(mustAbort bool) {
 	}
 }
 
-// mayBeSpared reports whether n needs a verdict, and can still get a favourable one: there is no
-// objection, and there is time to wait for the other nodes' disks.
+// mayBeSpared reports whether n needs a verdict on whether it may stop, and can still get a
+// favourable one. That requires that there is no objection to the stop, and that there is time to
+// wait for the other nodes' disks.
 func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
 	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
@@ -243,8 +246,9 @@ func (d *decision) stopsRun() bool {
 	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
-// takesPart reports whether a node may have anything to hand over: it is an active member that a
-// bucket depends on, or a running return is about to make it one.
+// takesPart reports whether a node may have anything to hand over. That is the case if the node is
+// an active member that a bucket depends on, or if a running return is about to make it such a
+// member.
 func (d *decision) takesPart(name string) bool {
 	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
 	return isActiveInABucket || d.memory.isRunning(returnStep, name)

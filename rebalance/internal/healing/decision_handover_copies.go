@@ -40,7 +40,7 @@ func (f *facts) canLeave(name string) bool {
 	return slices.ContainsFunc(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
 }
 
-// handoverObstacle returns why a node can't hand over a bucket, or nil. With such an obstacle, the
+// handoverObstacle returns why a node can't hand over a bucket, or nil. If it returns an error, the
 // node keeps its actives, and stays in the bucket.
 func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
 	losesMajority := func(c vbmap.Chain) bool { return c.Contains(name) && !insync.Majority(len(c.Members())-1, len(c)) }

@@ -18,8 +18,9 @@ type history struct {
 	// HealthySince says since when a node has been healthy without interruption. It only has
 	// entries for the healthy nodes that await a return or a failback.
 	HealthySince map[string]time.Time
-	// Unrelated has an entry for a member and a reported loss. The entry is true if the member has
-	// been seen not to have the lost writes. If it is false or missing, the member may have them.
+	// Unrelated is keyed by a member and a reported loss of writes. An entry is true if the manager
+	// has seen that the member doesn't have the lost writes. If the entry is false or missing, the
+	// member may have those writes.
 	Unrelated map[lossOn]bool
 	// Rejoining is the set of members that were absent from a bucket's map, and may still have
 	// copies from before they left it.
@@ -141,10 +142,10 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 }
 
 // damageAfterHandover is [facts.damageIn] for a node that has handed over. Such a node may rejoin a
-// bucket even if the bucket has lost vbuckets or writes, because the node's copies may be the cure.
-// Once the node has rejoined, the janitor uses its copies for the lost vbuckets, and keeps any
-// copies that contain writes that the bucket has lost. Only the damage that remains after that
-// needs an operator.
+// bucket even if the bucket has lost vbuckets or writes, because the node's copies may contain the
+// lost data. Once the node has rejoined, the janitor uses its copies for the lost vbuckets, and
+// keeps any copies that contain writes that the bucket has lost. Only the damage that remains after
+// that needs an operator.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 )
 
-// memory has what the decisions need to know about the past, and a snapshot doesn't show. It isn't
-// stored. So a new manager restarts all delays, and retries most failed steps at once. It may also
-// ask an operator to accept a possible loss that its predecessor had ruled out.
+// memory has what the decisions need to know about the past, and a snapshot doesn't show. The
+// memory isn't stored, so a new manager restarts all delays, and retries most failed steps at once.
+// A new manager may also ask an operator to accept a possible loss that its predecessor had ruled
+// out.
 type memory struct {
 	// last is the previous snapshot. Its time is zero before this manager's first snapshot.
 	last facts
@@ -187,8 +188,9 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	}
 }
 
-// warmUpError means that a step has failed while a node was loading its copies. At that point, the
-// step hasn't interrupted a rebuild yet, so its retry may still do so.
+// warmUpError means that a step has failed while a node was loading its copies. A step only gets
+// one chance to interrupt a running rebuild. This failure comes before the step has used that
+// chance, so the step's retry may still interrupt the rebuild.
 type warmUpError struct{ error }
 
 func (e warmUpError) Unwrap() error { return e.error }
@@ -198,9 +200,9 @@ func (e warmUpError) Unwrap() error { return e.error }
 var errPreempted = errors.New("the step was preempted")
 
 // resultOf returns the error of a rebalance. It returns [errPreempted] instead if the rebalance was
-// only ended to make way for something else. That may be the next manager, a failover, a more
-// urgent step, or an operator's command. It may also be a restarted node that had to be admitted,
-// because other buckets were waiting for it.
+// only ended to make way for something else. A rebalance makes way for the next manager, a
+// failover, a more urgent step, or an operator's command. It also makes way if clients have to be
+// admitted on a restarted node, because other buckets are waiting for that node.
 func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||

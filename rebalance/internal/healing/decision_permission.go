@@ -25,9 +25,10 @@ const (
 	// because a replacement of machines may be under way. The command of release 1.1 doesn't record
 	// its replacements, and the cluster can look whole between two steps of a replacement.
 	quietTime = time.Minute
-	// longestReplacement is how long a replacement is assumed to last. A replacement restarts the
-	// managers. So if a manager begins to lead within this time of a change of the members, it
-	// begins a new quietTime.
+	// longestReplacement is how long a replacement of machines is assumed to last. A replacement
+	// restarts the managers, so a new leader may find itself in the middle of one. If a manager
+	// becomes the leader within this time of a change of the members, it therefore makes calls for
+	// permission wait for another quietTime.
 	longestReplacement = 10 * time.Minute
 )
 
@@ -105,9 +106,9 @@ func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) 
 	}
 }
 
-// stillPermits reports whether there is still no objection just before n is failed over in the step
-// s. f is a later snapshot than the one that led to the step. It has no survey of its own, so the
-// step's survey is used.
+// stillPermits reports whether there is still no objection to the stop of n, just before the step s
+// fails n over. The snapshot f is later than the one that led to the step. It has no survey of its
+// own, so the survey from the step's snapshot is used.
 func (f *facts) stillPermits(n node, s *step) bool {
 	f.Survey = s.basis.Survey
 	later := &decision{facts: f}
@@ -132,8 +133,9 @@ func (d *decision) otherMembers(n node) (problem error) {
 		if other.Name == n.Name {
 			continue
 		}
-		// If n's stop is advisory, only the marks of certain stops count. Otherwise the advisory
-		// stops that wait for their turns would be objections to the stop that goes first.
+		// If n's stop is advisory, another node's request to stop only counts as an objection if
+		// that other stop is certain. Otherwise the advisory stops that wait for their turns would
+		// block the stop that goes first.
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned
@@ -313,8 +315,8 @@ func (d *decision) refuse(n node, why error) {
 	d.releases = append(d.releases, r)
 }
 
-// Each refusal ends with one of these sentences, its way out, which says what the operator can do
-// next.
+// Each refusal ends with one of these sentences, which says what the operator can do next. This
+// sentence is called the refusal's way out.
 const (
 	repairFirst = "Correct that first; the status has details and advice. If another machine needs a reboot to recover, " +
 		"reboot it without asking: it still hands over what it safely can"

@@ -117,8 +117,8 @@ type stopProgress struct {
 	//   - Replicas were already missing when the handover began. Once the node has left, their
 	//     empty slots look like the node's own.
 	doubt error
-	// seenAt is when this manager first saw a mark of this stop. A call that joins the stop doesn't
-	// change it.
+	// seenAt is when this manager first saw the node's request to stop. It doesn't change if a
+	// later call continues the same stop.
 	seenAt time.Time
 	// calledAt is when this manager first saw the mark of the latest call. It is never before
 	// seenAt.
@@ -135,8 +135,9 @@ type stopProgress struct {
 	answered time.Time
 }
 
-// hasTurn reports whether the stop has the turn. It takes the turn with its first step. Once the
-// final answer has been chosen, that answer says whether the stop keeps the turn.
+// hasTurn reports whether it is this node's turn to stop. A stop takes the turn with the first step
+// of its handover. Once the final answer has been chosen, that answer says whether the stop keeps
+// the turn.
 func (p *stopProgress) hasTurn() bool {
 	if p.phase.isDecided() {
 		return p.release.turn == turnKept

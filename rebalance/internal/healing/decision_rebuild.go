@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// rebuildYields is how long a rebuild that is due waits for a node that is about to be added back.
-// That node only has to catch up, whereas a rebuild copies whole vbuckets.
+// rebuildYields is how long a rebuild is put off, once it is due, if a node is about to be added
+// back. Waiting pays because that node only has to catch up, whereas a rebuild copies whole
+// vbuckets.
 const rebuildYields = time.Minute
 
 var errReturnIsFaster = errors.New("adding it back is faster than rebuilding its replicas")

@@ -78,8 +78,8 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	case n.State != cluster.NodeUp, n.isStopping():
 		err = nil
 	case n.Problem == cluster.NodeNotPersisting && d.State != cluster.FailingOver && len(catalog.InChains(d.Buckets, []string{p.Node})) > 0:
-		// The buckets that wait for the node have changes that a restart would lose, so an operator
-		// has to move their vbuckets first.
+		// The node is still in some buckets, and has changes there that a restart would lose. So an
+		// operator has to move the vbuckets of those buckets first.
 		r.Manual, err = true, errors.New(n.Reason)
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))
@@ -100,8 +100,9 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 // returnOf returns the next step of a return, leaving out the buckets in the argument failed. It
 // returns nil if those were the only buckets left.
 //
-// The buckets that have waited for the node come last in the step's order. The node never left
-// them, so they only need a rebalance if replicas were promoted when the node restarted.
+// The buckets that the node's failover has skipped come last in the step's order. The node never
+// left those buckets, so they only need a rebalance if replicas were promoted when the node
+// restarted.
 func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	buckets := namesOf(except(free, p.Without))

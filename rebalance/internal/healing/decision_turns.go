@@ -28,8 +28,9 @@ const (
 	// slowestBoot is how long a stop with a distant deadline waits for the machine that rebooted
 	// before it, counted from that machine's handover.
 	slowestBoot = 15 * time.Minute
-	// givenUpExpiry is how long a mark still counts after its call has ended without the turn. If
-	// the caller stops the engine in spite of the answer, it has done so by then.
+	// givenUpExpiry is how long a node's mark (its request to stop) still counts after the call has
+	// ended without getting the turn. If the caller stops the engine in spite of that answer, the
+	// engine will have stopped within this time.
 	givenUpExpiry = 5 * time.Second
 )
 
@@ -45,10 +46,11 @@ func (f *facts) isMarked(n node) bool {
 	return f.timeLeft(n) >= -givenUpExpiry
 }
 
-// hasTurn reports whether a node's call for permission has the turn, so that the other rules must
-// treat the node as stopping. That is so if the previous decision, the argument last, has given it
-// the turn. It is also so for [handover.Expiry] after the node's stop was stored: the new call has
-// replaced the mark of an earlier call, whose caller may be stopping the engine right now.
+// hasTurn reports whether a node that has asked for permission to stop has the turn, so that the
+// other rules must treat the node as stopping. There are two cases. The previous decision, which is
+// the argument last, may have given the node the turn. The node also has the turn for
+// [handover.Expiry] after its stop was stored. In that case its new call has replaced the mark of
+// an earlier call, and the earlier caller may be stopping the engine right now.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
 	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
@@ -73,8 +75,8 @@ func (f *facts) handoverRefusal(n node) error {
 	return nil
 }
 
-// blockage returns why a handover can't begin yet, or nil. These reasons may pass, so the stop
-// waits for as long as it can, and is declined if they don't.
+// blockage returns why a handover can't begin yet, or nil. These obstacles may go away, so the stop
+// waits for as long as it can. If an obstacle is still there after that, the stop is declined.
 func (d *decision) blockage(n node) error {
 	ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry)
 	isOperatorsRun := run.Resumes()
@@ -120,7 +122,8 @@ func (d *decision) stopsAhead(n node) (names []string) {
 }
 
 // hasReached reports whether a node is stopping, and its stop is in a phase for which the function
-// isReached returns true. A node that this decision releases counts as having reached every phase.
+// isReached returns true. If this decision gives the node its final answer, the node counts as
+// having reached every phase.
 func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
@@ -186,9 +189,10 @@ func (d *decision) isReturnUnderWay() bool {
 // wait at other times, because the rolling restart itself waits for all announced stops before it
 // begins its next machine.
 //
-// The record of a rolling restart remains if the restart is interrupted. So the record alone isn't
-// enough, and neither are replicas that are missing for other reasons. A rebalance must be running,
-// or a node must be missing from a map that lacks replicas.
+// The stored record of a rolling restart remains if the restart is interrupted, so the record alone
+// doesn't show that a machine is being restarted. Nor do missing replicas, which can have other
+// causes. In addition to the record, a rebalance must be running, or a node must be missing from a
+// map that lacks replicas.
 func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if !f.Restarting {
 		return nil

@@ -97,10 +97,11 @@ func (d *decision) isReplaced(m member) bool {
 		why := refused.byNode[m.Name]
 		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
 	})
-	// A member without an agent may look alive although it is gone, because another node's engine
-	// that has taken over its old address is mistaken for it. So such a member also counts as
-	// replaced if another node is wanted at its old address. But if its wanted address belongs to a
-	// member with data, it doesn't count: the caller may just have mixed up two working nodes.
+	// A member without an agent may look alive although it is gone: if another node's engine has
+	// taken over the member's old address, that engine is mistaken for the member. So such a member
+	// also counts as replaced if another node is wanted at its old address. But it doesn't count as
+	// replaced if its own wanted address belongs to a member with data, because the caller may just
+	// have mixed up two working nodes.
 	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
@@ -143,15 +144,16 @@ func (d *decision) offerMembers() {
 	}
 }
 
-// mayDiscard reports whether a member's old copies may be saved and then deleted when it rejoins.
-// They may not if they could have writes that the cluster has lost.
+// mayDiscard reports whether a member's old copies may be saved and then deleted when the member
+// rejoins. It returns false if those copies could have writes that the cluster has lost.
 func (d *decision) mayDiscard(m member) bool {
 	return d.Rejoining[m.Name] && d.missingWrites(m.Name) == ""
 }
 
 // offerRebalance offers a rebalance if the goal needs one. No node is taken out while a wanted node
-// isn't ready yet, because that node may be the replacement, unless the leaving node occupies a
-// wanted node's address. Nor is a node taken out if too few nodes would be left for the replicas.
+// isn't ready yet, because the wanted node may be its replacement. The exception is a leaving node
+// that occupies a wanted node's address. A node also isn't taken out if too few nodes would be left
+// for the replicas.
 func (d *decision) offerRebalance() {
 	g := d.Goal
 	if g.has(func(m member) bool { return m.isNeeded && !m.isUsable() }) || slices.ContainsFunc(g.Buckets, isBlocked) {
@@ -192,8 +194,8 @@ func (d *decision) offerRebalance() {
 	}
 }
 
-// isBlocked reports whether a rebalance of the bucket would fail, or whether the status can't say
-// yet that it wouldn't.
+// isBlocked reports whether a rebalance of the bucket would fail. It also returns true while the
+// status can't tell yet.
 func isBlocked(b cluster.BucketStatus) bool {
 	return b.Hold != "" || b.Checked.IsZero() || b.Map.Planning || slices.ContainsFunc(b.Held, needsChoice)
 }

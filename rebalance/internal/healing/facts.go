@@ -87,8 +87,9 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 // add puts a member into the lists of f that it belongs to. The argument last is the previous
 // decision.
 //
-// A mark that no longer counts is removed from the node. The mark of a call for permission that
-// doesn't have the turn is only kept in f.Marked, so that the waiting call affects no other rule.
+// A mark (a request to stop) that has expired is removed from the node. If a node has asked for
+// permission and is still waiting for its turn, its mark is only kept in f.Marked, so that the
+// waiting call affects no other rule.
 func (f *facts) add(n node, isActive bool, last *decision) {
 	n.InRestartWindow = f.Dates.isRecent(f.StoppedAt(n.Name), f.At)
 	if f.isMarked(n) {

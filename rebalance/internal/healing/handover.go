@@ -103,8 +103,8 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	}
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err)
-		// Only a permission is withdrawn, because the other kinds of stop may go ahead whatever the
-		// answer is.
+		// Only the answer to a call for permission is turned into a refusal, because the other
+		// kinds of stop may go ahead whatever the answer is.
 		grantsPermission := r.problem == nil && r.node.asksPermission()
 		if grantsPermission && errors.Is(err, errTurnNotStored) {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)

@@ -273,10 +273,10 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// A node of this incident may be failed over now for a later reason: it has been back
-			// since, or an operator has taken charge of it. That is assumed if the incident's
-			// failover isn't counted and the node has no pending return. The incident then gives no
-			// advice about the node.
+			// A node of this incident may have been back since, or an operator may have taken
+			// charge of it. If such a node is failed over now, the reason has nothing to do with
+			// this incident, so the incident gives no advice about the node. This case is assumed
+			// if the incident's failover isn't counted and the node has no pending return.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

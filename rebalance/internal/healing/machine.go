@@ -30,10 +30,10 @@ const (
 	maxCheckInterval = 10 * time.Second
 	// restartTime is how long an engine is given to restart. An engine that is warming up or was
 	// shut down cleanly is likely to be back soon, so it isn't failed over before it has been down
-	// for this long. That only applies with automatic add-back, where the After setting is usually
-	// short. A warm-up in a crash loop gets no extra time.
+	// for this long. This extra time is only given if automatic add-back is on, because the setting
+	// After is then usually short. A warm-up in a crash loop gets no extra time.
 	//
-	// It is also the length of the restart window that follows a stored stop.
+	// restartTime is also the length of the restart window that follows a stored stop.
 	restartTime = 2 * time.Minute
 )
 
@@ -199,8 +199,9 @@ func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Ti
 
 // dueAt returns when to decide about the nodes that are down. Nodes that fail at about the same
 // time should be failed over together. So the decision waits until each of them has been down for
-// long enough, and the set has stopped changing. But it waits for at most one After period beyond
-// the first node's deadline, unless an overdue node has only just come back.
+// long enough, and the set of down nodes has stopped changing. This wait is limited: it ends when
+// the first node's failover is overdue by the duration in the setting After. The limit doesn't
+// apply if a node whose failover was due has only just come back.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time

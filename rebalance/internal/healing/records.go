@@ -135,8 +135,9 @@ func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	}
 }
 
-// nextReturn returns a node's pending return after a failover. The node may have one already, if
-// buckets have waited for it, or if it has failed again before rejoining all of them.
+// nextReturn returns the pending return to store for a node after a failover. The node may already
+// have a pending return, either because an earlier failover left it in some buckets, or because it
+// has failed again before rejoining all its buckets.
 func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	before := f.Return(name)
 	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier, Planned: p.isHandover}

@@ -37,11 +37,13 @@ type facts struct {
 	// Out are the failed-over members without a pending return.
 	Out []node
 	// Marked are the members that have a mark: their agents report a request to stop. Each of them
-	// is also in Nodes, Away or Out. If a call for permission doesn't have the turn, its mark only
-	// appears here, and the node's other entry has no mark.
+	// is also in Nodes, Away or Out. If a node has asked for permission to stop and it isn't that
+	// node's turn yet, the mark only appears in this list. The node's entry in Nodes, Away or Out
+	// then has no mark.
 	Marked []node
-	// Survey has the slower facts for a verdict. It is only set while a stop needs a verdict, and
-	// it may be older than the rest of the snapshot.
+	// Survey has the facts that are slow to gather, and that are needed for a verdict on whether a
+	// node may stop. It is only set while a stop needs such a verdict, and it may be older than the
+	// rest of the snapshot.
 	Survey survey
 	// HasNewMembers means that the number of members, or of etcd's voters, has changed since the
 	// last snapshot. It is only set while there is a call for permission.
@@ -115,9 +117,10 @@ type node struct {
 	Heard time.Time
 	// HasAgent means that the node has an agent, and Connected that the agent answers.
 	HasAgent, Connected bool
-	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. Either
-	// they replicate from this node and would notice if it were alive, or their agents have failed
-	// to reach it. The field is only set if this node's own agent doesn't answer.
+	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. A witness
+	// either replicates from this node, and so would notice if the engine were alive, or has an
+	// agent that has failed to reach the engine. The field is only set if this node's own agent
+	// doesn't answer.
 	Witnesses []string
 	// BadDisk means that the node's disk has been failing for long enough to count as bad.
 	BadDisk bool
@@ -190,8 +193,9 @@ func (f *facts) addedBackNodes() []string {
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
 // rebootedNodes returns the nodes that have handed over and are healthy again, but haven't returned
-// yet. They can't return while another node is down. So they count as up, and not towards
-// max_nodes: otherwise they could prevent the failover that their own return is waiting for.
+// to their buckets yet. Such a node can't return while another node is down, so it waits for the
+// failover of that other node. To keep it from preventing that very failover, a rebooted node
+// counts as up, and doesn't count towards max_nodes.
 func (f *facts) rebootedNodes() (names []string) {
 	for _, p := range f.Returns {
 		if p.Planned && f.member(p.Node).isHealthy() {

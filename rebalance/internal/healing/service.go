@@ -78,7 +78,8 @@ func (s *Service) latestDecision() *decision {
 	return cmp.Or(s.latest.Load(), &decision{facts: &facts{}})
 }
 
-// Load reads the settings that a command has set under an earlier manager.
+// Load reads the automatic failover settings that an operator has set with a command, while an
+// earlier manager was running.
 func (s *Service) Load(ctx context.Context) error {
 	if err := s.Commanded.Load(ctx); err != nil {
 		return err

@@ -148,9 +148,9 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	if err := s.interrupt(ctx, next); err != nil {
 		return err
 	}
-	// The orchestrator doesn't cancel the operation when ctx ends: it would only stop waiting for
-	// it. So we cancel the operation ourselves, and wait for it to finish. That way, two attempts
-	// never overlap.
+	// If ctx were passed to the orchestrator and ended, the orchestrator would stop waiting for the
+	// operation, but wouldn't cancel it. So we cancel the operation ourselves, and wait for it to
+	// finish. That way, two attempts never overlap.
 	attempt := ctx
 	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)

@@ -30,9 +30,9 @@ type survey struct {
 	Err    error
 }
 
-// keepSurveying renews the survey while any stop needs a verdict. It does so once a second. It also
-// does so at once when a new call appears or a step of a handover ends, because the stop then waits
-// for fresh facts.
+// keepSurveying starts a new survey once a second while any stop needs a verdict. When a new
+// request to stop appears, or a step of a handover ends, it starts a survey at once, because the
+// stop then waits for fresh facts.
 func (p *process) keepSurveying(c *actors.Context, f *facts) {
 	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
 		p.survey = survey{}

@@ -12,8 +12,8 @@ import (
 )
 
 // This file carries out the failovers that [Service.Reconcile] needs. As in an automatic failover,
-// each bucket is decided separately. A bucket that would lose data waits for the nodes, and the
-// other buckets are failed over.
+// each bucket is decided separately. If a bucket would lose data, the nodes stay in that bucket,
+// which waits for them to come back. The nodes are failed over in the other buckets.
 
 // failOverForGoal fails nodes over in every bucket in which that is safe. If any bucket has to
 // wait, it returns the refusal that the operator can override.
@@ -25,8 +25,8 @@ func (s *Service) failOverForGoal(ctx context.Context, next *step) error {
 	case consentFor(failoverStep, refusal) == "":
 		return refusal
 	}
-	// Do a dry run first. Starting a failover stops a running rebuild, which would be in vain if no
-	// bucket could then be failed over.
+	// Do a dry run first, because starting a failover stops a running rebuild. The rebuild
+	// shouldn't be stopped if it then turns out that no bucket can be failed over.
 	p, err := s.safePart(ctx, next.basis, next.nodes, true)
 	if err == nil && len(p.scope) > 0 {
 		_, err = s.Orchestrator.AsFailover(ctx, p.nodes, func(ctx context.Context) (any, error) {
@@ -84,9 +84,10 @@ func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, foreca
 	return p, err
 }
 
-// recordWaiting stores a pending return for the nodes of a plan, because the pending return is the
-// record of which buckets wait for a node. If a node was failed over earlier, no further bucket may
-// begin to wait for it: its copies may be outdated in any bucket in which its failover has begun.
+// recordWaiting stores a pending return for the nodes of a plan, because a node's pending return
+// records which buckets wait for that node. If a node was failed over earlier, the list of waiting
+// buckets may only shrink. The node's copies may be outdated in any bucket in which its failover
+// has begun, so such a bucket must not begin to wait for it.
 func recordWaiting(h *catalog.Healing, p plan, f *facts) {
 	for _, name := range p.nodes {
 		switch next := f.nextReturn(name, p); {

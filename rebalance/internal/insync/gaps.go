@@ -115,10 +115,10 @@ type Poll struct {
 	// Heard lists the nodes that haven't answered, but may still be serving clients, because other
 	// nodes receive traffic from their engines.
 	Heard []string
-	// Newest says how old the files of restarted nodes are. It is about the nodes that
-	// [Tracker.Suspects] has named, and has the time of the newest change in each node's files. The
-	// time is zero if the files are not the ones that the node last used. A node has no entry if
-	// the age of its files couldn't be read.
+	// Newest says how old the files of restarted nodes are. For each node that [Tracker.Suspects]
+	// has named, it has the time of the newest change in the node's files. The time is zero if the
+	// files are not the ones that the node last used. A node has no entry if the age of its files
+	// couldn't be read.
 	Newest map[string]time.Time
 }
 
@@ -237,9 +237,10 @@ func (t *Tracker) judge(p *poll) disks {
 	return disks
 }
 
-// track reports whether the bucket's gaps are tracked. It first starts the tracking if clients may
-// have written to the bucket by now. That is so if a copy has documents, if all actives serve
-// clients, or if a crash may have wiped out the clients' writes.
+// track reports whether the bucket's gaps are being tracked. If they aren't yet, it first starts
+// the tracking if clients may have written to the bucket by now. Clients may have written if a copy
+// has documents, if all actives serve clients, or if a crash may have wiped out the clients'
+// writes.
 func (t *Tracker) track(p *poll) bool {
 	if t.tracking && !t.recordLost {
 		return true
@@ -300,8 +301,9 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The gap is only undecided if this restart is the only reason to think that the copy has
-		// forgotten. The answers of the other copies can disprove that suspicion, but no other.
+		// The gap is only marked as undecided if this restart is the only reason to think that the
+		// copy has lost confirmed writes. The answers of the other copies can disprove a suspicion
+		// that comes from the restart, but they can't disprove any other reason.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):

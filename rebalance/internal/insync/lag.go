@@ -29,10 +29,11 @@ const (
 	// It is longer than the time between two NOOPs on a working link, so an idle link doesn't look
 	// as if it hung.
 	maxLag = 3 * time.Second
-	// maxProofAge is how long before the loss of its active a replica must last have been proved
-	// complete, to stay in sync. It is two intervals, because the replica may not have reached the
-	// latest snapshot yet. The time of the loss is only known to the second, which is why a
-	// failover may lose the plain writes of the last 5 s.
+	// maxProofAge limits the age of a replica's proof when its active is lost. The replica only
+	// stays in sync if it is proved to have every change up to this long before the loss. The limit
+	// is two poll intervals, because the replica may not have reached the latest snapshot yet. The
+	// time of the loss is only known to the second, which is why a failover may lose the plain
+	// writes of the last 5 s.
 	maxProofAge = 2 * WatchInterval
 	// snapshotSpacing is the least time between two snapshots that are both kept. It bounds the
 	// number of snapshots when polls follow each other closely.
@@ -63,8 +64,9 @@ func (t *Tracker) latest(name string) snapshot {
 	return snapshot{}
 }
 
-// takeSnapshots adds a snapshot for each node that admits clients. Of the node's earlier snapshots,
-// it keeps those that are at most [maxProofAge] old, and the newest of the others.
+// takeSnapshots adds a snapshot for each node that admits clients. It keeps the node's earlier
+// snapshots that are at most [maxProofAge] old. Of the snapshots that are older than that, it only
+// keeps the newest.
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {
@@ -190,8 +192,8 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	case lastState == mcbp.VBucketDead:
 		return false // a dead copy took no writes that the replica could have missed
 	case replica.State == mcbp.VBucketActive, wasActive:
-		// The supposed replica is active, or was before it restarted. So it has received every
-		// change, in a takeover that the map doesn't show yet.
+		// The copy that the map names as a replica is active, or was active before it restarted. So
+		// it has taken over in a move that the map doesn't show yet, and has received every change.
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
 		// The active has lost nothing in its restart, and the replica isn't known to lack any of
@@ -231,7 +233,7 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 // no witness, because its link may have hung while the active still served. Without a witness,
 // lostAt assumes that the active has served until now.
 //
-// The result judged means that the replica needs no new proof, because the stored gaps already say
+// If the result judged is true, the replica needs no new proof, because the stored gaps already say
 // whether it kept up. That is so in two cases:
 //
 //   - The previous manager saw the active go down while the replica was answering, and nobody has

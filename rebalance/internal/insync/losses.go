@@ -21,7 +21,7 @@ import (
 // Nothing can be lost if two conditions hold: a survivor is in sync, and the voters that are lost
 // or have forgotten are not a majority. The second condition is needed because a majority can
 // acknowledge durable writes without the survivors. The nodes that seem lost may merely be cut off,
-// and may have done so since the survivors were last known to be complete.
+// and may have acknowledged such writes since the survivors were last known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -144,8 +144,8 @@ func (t *Tracker) Decided(
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
 	// If the chain changes, a replica that is behind the new active gets a gap until it has caught
-	// up. This is for the sake of an older release that may take over: it would ignore the departed
-	// voters, but it respects a gap.
+	// up. The gap is recorded in case a manager of an older release takes over. Such a manager
+	// would ignore the departed voters, but it respects a gap.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -155,10 +155,10 @@ func (t *Tracker) Decided(
 	return loss
 }
 
-// A copy that becomes active inherits the durable writes that it has received, but whose commit it
-// hasn't. The old active may have acknowledged these writes. The new active commits them again once
-// a majority has them. But if its topology loses the majority before then, engine 8.0.1 may abort
-// the inherited writes, instead of only the writes that its own clients are waiting for.
+// A copy that becomes active inherits the durable writes that it has received, but hasn't seen
+// committed. The old active may have acknowledged these writes. The new active commits them again
+// once a majority has them. But if its topology loses the majority before then, engine 8.0.1 may
+// abort the inherited writes, instead of only the writes that its own clients are waiting for.
 
 // inheritance says that an active may have inherited durable writes that it has yet to commit.
 // Seqno is the highest seqno that such a write can have. Since is the earliest time at which the
@@ -177,8 +177,8 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		// The topology already lacks a majority. So it has none to lose, and no client's write is
-		// pending that the engine would have to abort.
+		// The topology already lacks a majority, so the failover can't take one away. And no
+		// client's durable write is pending that the engine would have to abort.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
@@ -220,10 +220,11 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 // hasConfirmed reports whether a replica has confirmed all durable writes up to the given seqno,
 // which is at most its active's prepared seqno.
 //
-// It isn't enough to compare the two prepared seqnos. An engine raises a copy's prepared seqno to
-// the end of a backfill, so the active's needn't belong to a durable write. The replica would then
-// only reach it with the next durable write. So a replica also passes if it has complete snapshots
-// up to the seqno on disk, because it has then confirmed every durable write in them.
+// It isn't enough to compare the prepared seqnos of the two copies. An engine raises a copy's
+// prepared seqno to the end of a backfill, so the active's prepared seqno needn't belong to a
+// durable write. The replica's prepared seqno would then only catch up with the next durable write.
+// So a replica also passes if it has complete snapshots on disk up to the given seqno, because it
+// has then confirmed every durable write in those snapshots.
 func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
 	return replica.HighPrepared >= seqno || (replica.Complete >= seqno && replica.Persisted >= replica.Complete)
 }
@@ -256,9 +257,10 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 	return losses
 }
 
-// AddLoss adds vb to a list of losses. It uses the entry that equals the argument like in all but
-// its vbuckets, and appends such an entry if there is none. The entry's vbuckets stay sorted. The
-// entry must not list vb already.
+// AddLoss adds vb to an entry in a list of losses. The argument named like describes the loss.
+// AddLoss uses the entry that matches this description in every field except the vbuckets, and
+// appends such an entry if there is none. The entry's vbuckets stay sorted. The entry must not list
+// vb already.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
@@ -329,8 +331,9 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	}
 }
 
-// Distrust discards the facts that may be out of date because the nodes that held a majority of the
-// store are lost. Afterwards no replica counts as in sync, or as excluded.
+// Distrust is for a cluster that has lost the nodes that held a majority of the store. It discards
+// the facts that may be out of date as a result. Afterwards no replica counts as in sync, or as
+// excluded.
 //
 // It also records a possible loss for every vbucket. Even a surviving active may lack changes,
 // because the lost nodes may have failed it over without its knowledge, and carried on.

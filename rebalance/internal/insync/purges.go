@@ -28,7 +28,8 @@ import (
 type purge struct {
 	// seqno is the highest purge seqno that has been recorded for a source of the vbucket's copies.
 	seqno uint64
-	// known means that no source had a higher purge seqno. Otherwise seqno is only a lower bound.
+	// The field known means that no source of the vbucket's copies had a higher purge seqno than
+	// the field seqno. Otherwise that field is only a lower bound.
 	known bool
 }
 
@@ -78,8 +79,8 @@ func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	}
 }
 
-// DoubtPurges makes all purge seqnos unknown. Call it if the stored record may be older than some
-// moves, whose sources it then lacks.
+// DoubtPurges makes all purge seqnos unknown. Call it if moves may have happened since the record
+// was stored, because the record then lacks the purge seqnos of those moves' sources.
 func (t *Tracker) DoubtPurges() { t.Purged(slices.Collect(maps.Keys(t.purges)), nil) }
 
 func (t *Tracker) setPurge(vb uint16, p purge) {

@@ -96,10 +96,11 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	return s
 }
 
-// hasSwappedSince reports whether a node has the same copies, on the same branches, as in its
-// earlier trace was, but other copies are active now. That happens if takeovers have changed the
-// actives, and the manager died before it could store a new trace. It proves a clean stop: a
-// takeover begins no branch, whereas a crash would have given each of these actives a new one.
+// hasSwappedSince compares a node's trace with an earlier trace, the argument was. It reports
+// whether the node has the same copies on the same branches, but a different set of them is active
+// now. That happens if takeovers have changed the actives, and the manager died before it could
+// store a new trace. Such a change proves a clean stop: a takeover begins no branch, whereas a
+// crash would have given each of these actives a new one.
 func (s branchSummary) hasSwappedSince(was branchSummary) bool {
 	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
@@ -153,8 +154,9 @@ const (
 	// branches that it had at its previous start. Either nobody has written to it since, or its
 	// files were restored from a copy made at that time. unchanged.go finds out which.
 	unchanged
-	// unproved means that the node has no less data than before, but that a clean stop can't be
-	// proved. The node has no active, and only actives get a new branch after a crash.
+	// The value unproved means that the node has no less data than before, but that a clean stop
+	// can't be proved. The proof relies on actives, which get a new branch after a crash, and this
+	// node has no active.
 	unproved
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
@@ -166,8 +168,8 @@ const (
 
 // isSameIncarnation reports whether an answer comes from the node's last known incarnation, which
 // has been checked for a crash already. If either incarnation has no ID, the only evidence is
-// whether the node admits clients. If it does, some manager must have checked the incarnation
-// before admitting it.
+// whether the node admits clients. If the node admits clients, some manager must have checked the
+// incarnation before admitting it.
 func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
@@ -314,8 +316,8 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 	return aged, branches
 }
 
-// diskLag is how long a change usually takes at most to reach the disk. So files may lack changes
-// that are up to this much older than their newest change.
+// diskLag is the longest time that a change usually takes to reach the disk. So a node's files may
+// lack changes that were made up to this long before the newest change in the files.
 const diskLag = 10 * time.Second
 
 // backdate makes sure that a restarted node isn't trusted to have changes that are newer than its
@@ -345,9 +347,9 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// persistGoal is how a node's entry in [facts].savedUntil advances while clients write, although
-// the disk never quite catches up. A poll notes the seqnos that the node has yet to persist. Once a
-// later poll finds all of them on disk, the node has persisted every change from before the first
+// persistGoal lets a node's entry in [facts].savedUntil advance while clients write, although the
+// disk then never quite catches up. A poll notes the seqnos that the node has yet to persist. Once
+// a later poll finds all of them on disk, the node has persisted every change from before the first
 // poll.
 type persistGoal struct {
 	// began is the time of the poll that has set the goal.

@@ -47,8 +47,9 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 // nothing to do. The argument last is what [Tracker.keepIf] has returned for an earlier poll.
 func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns a copy of the poll if later polls with the same result needn't be judged, and
-// otherwise nil. The argument uneventful says whether judging this poll has found nothing to do.
+// keepIf returns a copy of the poll if later polls with the same result can skip the judging of the
+// copies. Otherwise it returns nil. The argument uneventful says whether the tracker found nothing
+// to do when it judged this poll.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()

@@ -95,8 +95,9 @@ type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals has the seqno that a replica with a gap must reach to count as caught up. Each poll
-	// sets it to the active's high seqno, provided that the active serves clients.
+	// goals has, for each replica with a gap, the seqno that the replica must reach to count as
+	// caught up. Each poll sets that seqno to the active's high seqno, provided that the active
+	// serves clients.
 	goals map[Key]uint64
 	// proofs has the unfinished proofs that copies are out of a vbucket's topology. It is always
 	// safe to discard one, because the copies then simply remain voters.
@@ -112,8 +113,8 @@ type evidence struct {
 	recordLost bool
 	// watched is the result of the last call of [Tracker.Watch].
 	watched watched
-	// observed is the last poll that [Tracker.Observe] has judged, if it found nothing to do.
-	// Otherwise it is nil. See steady.go.
+	// observed is the last poll that [Tracker.Observe] has judged, provided that Observe found
+	// nothing to do in that poll. Otherwise the field is nil. See steady.go.
 	observed *Poll
 }
 
@@ -125,8 +126,8 @@ type node struct {
 	// stoppedCleanly means that this manager has seen the node's current incarnation begin, and
 	// that the stop before it was clean.
 	stoppedCleanly bool
-	// refused is when something other than a poll last found that the node refuses clients. It only
-	// counts while it is later than the node's newest snapshot.
+	// The field refused is the last time that the node was found to refuse clients, by something
+	// other than a poll. That time only counts while it is later than the node's newest snapshot.
 	refused time.Time
 	// interruption is set while the streams into the node are in doubt: see interrupted.go.
 	interruption interruption

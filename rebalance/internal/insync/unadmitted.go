@@ -83,9 +83,9 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// isOvertaken reports whether the given copy is unadmitted, and another copy on the same branch has
-// a higher seqno than the unadmitted copy had in its file. If so, the unadmitted copy must have
-// been loaded from an outdated file.
+// isOvertaken reports whether the given copy is unadmitted, and must have been loaded from an
+// outdated file. The sign is another copy on the same branch, whose seqno is higher than the seqno
+// that the unadmitted copy had in its file.
 func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
 	loaded, ok := t.unadmitted[key]
 	return ok && slices.ContainsFunc(chain, func(other string) bool {

@@ -91,10 +91,11 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// The node may have crashed. But a copy that has been waiting for the other copies since an
-		// earlier start has taken no writes, so it had none to lose. The exception is a copy that
-		// an operator has promoted, because a promotion doesn't wait for the other copies. A
-		// promotion leaves a chain with only one member.
+		// The node may have crashed. But if this copy has been waiting since an earlier start for
+		// the other copies to vouch for it, it has taken no writes, and so had none to lose. The
+		// exception is a copy that an operator has promoted, because a promotion doesn't wait for
+		// the other copies. Such a copy is recognised by its chain, which has only one member after
+		// a promotion.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1

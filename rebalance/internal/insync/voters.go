@@ -92,8 +92,9 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 // BeforeClaim must be called before this manager claims the bucket for a new epoch, so that
 // [Tracker.CheckEpoch] doesn't attribute that epoch to an older release.
 //
-// The epoch only has to be stored if CheckEpoch would otherwise change something for the next
-// manager. That is so if a chain has a vacated slot, an excluded replica or an undecided gap.
+// The epoch only has to be stored if it would make a difference to the next manager, whose call of
+// CheckEpoch would otherwise discard facts. It makes a difference if a chain has a vacated slot, an
+// excluded replica or an undecided gap.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
@@ -287,17 +288,18 @@ func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
 
-// staysExcluded reports whether an excluded replica still counts as out of the topology. It doesn't
-// if its active reports a topology that names it. Nor does it if it streams from its active again,
-// because it is then about to be put back.
+// staysExcluded reports whether an excluded replica still counts as out of the topology. It returns
+// false if the active reports a topology that names the replica. It also returns false if the
+// replica streams from its active again, because the replica is then about to be put back into the
+// topology.
 func (p *poll) staysExcluded(c member) bool {
 	active := p.copy(c.VB, c.active)
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
 // Dismiss lets a failover go ahead without replicas that don't answer. It concerns the vbuckets
-// whose actives are on the nodes in the argument lost. The usual proof is impossible for them,
-// because those actives can no longer be given a new topology.
+// whose actives are on the nodes in the argument lost. Normally a replica is excluded by giving its
+// active a topology without it, but these actives can no longer be given a new topology.
 //
 // The argument confirmed comes from the agents of the unresponsive nodes. Each agent has ended the
 // streams into its node, and reports up to which seqno each replica may have confirmed writes. A

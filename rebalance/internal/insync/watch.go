@@ -27,8 +27,8 @@ type watched struct {
 	streamless map[Key]bool
 	// actives describes the copies that the map named as active, if their nodes answered.
 	actives map[Key]watchedActive
-	// uneventful is the last poll that was judged, if judging it has changed nothing. Otherwise it
-	// is nil. See steady.go.
+	// The field uneventful is the last poll that was judged, provided that judging it has changed
+	// nothing. Otherwise the field is nil. See steady.go.
 	uneventful *Poll
 }
 
@@ -305,9 +305,9 @@ func (t *Tracker) isActiveDown(key Key) bool {
 // disk. That is normal after a backfill, until the backfill is on disk.
 //
 // The sign is a durable write that the replica has received, but has neither confirmed nor
-// persisted, although the active had already committed or aborted it at an earlier poll. Such a
-// replica confirms no later write either. A write that is still pending after [maxLag] counts too,
-// because an inherited write never times out.
+// persisted. Such a replica confirms no later write either. The write only counts in two cases.
+// Either the active had already committed or aborted it at an earlier poll, or it is still pending
+// after [maxLag]. The second case is needed because an inherited write never times out.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]

@@ -33,8 +33,8 @@ type phases struct {
 	broken engineconn.Failed
 	// opened are the restarted nodes on which [phases.admit] has admitted clients.
 	opened []string
-	// refused are the restarted nodes that [phases.admit] couldn't admit, because their
-	// incarnations permanently refuse it: see refused.go.
+	// refused lists the restarted nodes on which [phases.admit] couldn't admit clients, because the
+	// engine refuses admission until it loads the bucket again: see refused.go.
 	refused []string
 	// defers makes [phases.setStates] put off the promotions that depend on whether a restarted
 	// node can be admitted. The caller must then call [phases.promoteDeferred]: see deferred.go.
@@ -158,7 +158,7 @@ func (p *phases) setStates(ctx context.Context) {
 // only the persisted data, so its own failover log is correct.
 //
 // An ephemeral copy is reported as fully persisted, but engine 7.6 always begins its new branch at
-// seqno 0. So here it counts as having nothing on disk.
+// seqno 0. So rememberPromotions treats an ephemeral copy as having nothing on disk.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	hasNoDisk := p.MayBeEphemeral != nil && p.MayBeEphemeral(ctx, p.bucket)
@@ -380,10 +380,10 @@ func (p *phases) admit(ctx context.Context) {
 	p.refused = lists.Keep(p.ready, func(node string) bool { return errors.Is(failed[node], errAdmissionRefused) })
 }
 
-// awaitedAdmission reports whether this round has admitted a node, and another round can do more
-// because of that. The next round can delete stale replicas, which is only done while their active
-// serves clients. Or it can put the replicas of a node that had refused admission back into their
-// topologies.
+// awaitedAdmission reports whether this round has admitted clients on a node, and has thereby made
+// more work possible for the next round. There are two kinds of such work. One is to delete stale
+// replicas, which is only done while their active serves clients. The other is to put the replicas
+// of a node that had refused admission back into their actives' topologies.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
 	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0

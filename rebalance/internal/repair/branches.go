@@ -10,10 +10,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// beginBranches starts a new branch in one active on each node that is about to be admitted after a
-// clean stop. Without it, a node to which nobody writes would have the same data and branches at
-// its next start. That would look as if its current files had been put back, and its copies would
-// have to wait for the other nodes: see insync/unchanged.go.
+// beginBranches starts a new branch (an entry in the failover log) in one active on each node that
+// is about to be admitted after a clean stop. Without the new branch, a node to which nobody writes
+// would have the same data and branches at its next start as at this one. It would then look as if
+// the node had been given its earlier files again, so the node's copies would have to wait for the
+// other nodes: see insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {

@@ -93,9 +93,9 @@ func (r *run) repair(ctx context.Context) {
 
 // needsNoRepair polls the servers, and reports whether there is nothing to repair.
 //
-// It only passes the poll to the tracker if all copies match the map. Otherwise a node may have
-// been given another node's files, and the tracker would record wrong gaps. Only a full round
-// checks for that.
+// It only passes the poll to the tracker if all copies match the map. If they don't match, a node
+// may have been given another node's files, and the tracker would record wrong gaps from its
+// answer. Only a full round of repair checks whether a node has another node's files.
 func (r *run) needsNoRepair(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
@@ -219,8 +219,8 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	// After a node has failed, another round is only worthwhile for refused streams, because these
-	// never involve that node.
+	// If a phase has failed on a node, another round is only worthwhile to reopen the streams that
+	// were refused because they need a rollback. Those streams never involve the failed node.
 	return refused || (again && len(p.broken) == 0)
 }
 
@@ -274,9 +274,9 @@ func (r *run) end(ctx context.Context) {
 	r.Maps.Changed(r.bucket)
 }
 
-// Resume opens missing streams, and repairs nothing else. It is for a manager that starts while
-// repairs are not allowed. It skips vbuckets that need more than streams, or have a copy on a node
-// that refuses clients.
+// Resume opens missing streams, and repairs nothing else. A manager calls it if repairs are not
+// allowed when the manager starts. Resume skips a vbucket that needs any other repair, and a
+// vbucket whose chain includes a node that refuses clients.
 func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	run := r.begin(bucket)
 	if run.open(ctx) && run.check(run.claim(ctx, "janitor")) {

@@ -33,9 +33,9 @@ type Decision struct {
 	// have data that the active lacks.
 	Kept []string
 	// Discarded lists the nodes whose copies are deleted although they have data that the active
-	// lacks. Either the caller has allowed that, or the data consists of changes that a restarted
-	// engine made before it was admitted. The caller has to save that data before it carries out
-	// the decision.
+	// lacks. A copy is only discarded if the caller has allowed it, or if its extra data consists
+	// of changes that a restarted engine made before clients were admitted. The caller has to save
+	// that data before it carries out the decision.
 	Discarded []string
 	// Stale lists the nodes whose copies must be rebuilt from scratch: see decision_stale.go. If
 	// such a node is a replica in Chain, it gets no stream, and an action deletes its copy once the
@@ -138,11 +138,11 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others. The map's active then wins, and the replicas lose any
-		// plain writes that it lacks. But there are two conditions. It must have the data of all
-		// dead copies, which may have acknowledged writes while they were active. And it must have
-		// the durable writes that replicas have confirmed, because those writes may have been
-		// acknowledged.
+		// No copy has the data of all others. The copy that the map names as active then wins, and
+		// the replicas lose any plain writes that this copy lacks. But the copy must meet two
+		// conditions. It must have the data of all dead copies, which may have acknowledged writes
+		// while they were active. And it must have the durable writes that replicas have confirmed,
+		// because those writes may have been acknowledged to clients.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -225,8 +225,8 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	}
 	if better != vbmap.Undefined {
 		// Only demote the active for now, so that the next decision can compare copies that no
-		// longer change. That decision needs a member with data, so the chain must name either the
-		// better copy or the demoted one.
+		// longer change. The next decision can only choose an active if a member of the chain has
+		// data, so the chain must name either the better copy or the demoted one.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -257,9 +257,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// A copy outside the chains may be one that a move was building, so it may have later
-		// writes too. Such copies are ignored if the active is empty, because they could then just
-		// as well be outdated leftovers.
+		// A copy outside the chains may be one that a move was building, so it too may have writes
+		// that the active has lost. If the active is empty, copies outside the chains are ignored,
+		// because they could then just as well be outdated leftovers.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -292,9 +292,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the members whose data the active on the given node must have, if it is
-// to stay active with the given chain. Their copies may hold acknowledged writes, which would be
-// lost when the copies are rolled back or dropped.
+// mustBeContained returns the members whose data must all be in the given node's active copy, for
+// that copy to stay active with the given chain. These members' copies may hold acknowledged
+// writes, which would be lost when the copies are rolled back or dropped.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -313,8 +313,8 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 
 // decideSeveralActive decides on a vbucket that has several active copies. It keeps the active that
 // has the data of all others, and holds the vbucket if there is none. The other actives are only
-// demoted for now, because clients may still be writing to them. The next poll shows what they have
-// in the end.
+// demoted for now, because clients may still be writing to them. The next poll then shows their
+// final contents.
 //
 // There is one exception, which comes first. If an active is on a node that was failed over
 // earlier, it is demoted in favour of the map's active, whatever data it has. A failover is never

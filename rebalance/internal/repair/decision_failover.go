@@ -28,9 +28,9 @@ type FailoverCase struct {
 	// WasEmpty means that the active was still empty a few seconds before it was lost, so the
 	// vbucket has no older documents.
 	WasEmpty bool
-	// Fed has the survivors that still have a stream of the vbucket from a failed-over node,
-	// although those streams should have ended. It maps each such survivor to the stream's
-	// producer.
+	// Fed has the survivors that still replicate the vbucket from a failed-over node, although the
+	// failover should have ended those streams. It maps each such survivor to the node that it
+	// replicates from.
 	Fed map[string]string
 	// Lacks describes the acknowledged writes that all survivors may be missing: see
 	// [insync.Tracker.Lacks]. Endangered describes the inherited writes that a surviving active may
@@ -106,9 +106,10 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		decision := Decide(c.Case)
 		return FailoverDecision{Decision: decision}, decision.Hold
 	}
-	// Servers outside the chain only have to answer if there is a fast-forward chain. Only a move
-	// could have made one of their copies active, or sent it the last writes, and an unfinished
-	// move leaves a fast-forward chain behind.
+	// Servers outside the chain only have to answer if a move may have been running, because only a
+	// move could have made one of their copies active, or sent it the last writes. An unfinished
+	// move always leaves a fast-forward chain behind, so without that chain these servers don't
+	// matter.
 	if silent := v.silentNodes(v.servers); c.FastForward != nil && len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
@@ -176,9 +177,9 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 // promoteHalfBuilt decides on a vbucket that has only half-built copies left. It promotes the copy
 // that has received the most, if that is safe or the caller accepts the loss.
 //
-// It is only safe if the unfinished snapshot has nothing but the writes of the last few seconds,
-// that is, if the vbucket was empty before. It isn't enough that the copy counts as in sync,
-// because it may have been rolled back to zero since the last poll.
+// The promotion is only safe if the vbucket was empty until a few seconds ago, so that the
+// unfinished snapshot covers nothing but the writes of those seconds. It isn't enough that the copy
+// counts as in sync, because it may have been rolled back to zero since the last poll.
 func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	half := v.halfBuiltNodes()
 	best := v.mostAdvanced(half)
@@ -279,8 +280,9 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	return vbmap.Chain(members).Aligned(len(c.Chain)), nil
 }
 
-// canFollow reports whether an old copy, which the active contains, may become a replica of that
-// active. It may not if it has durable writes that the active lacks.
+// canFollow reports whether an old copy may become a replica of the given active. The caller has
+// already checked with [contains] that the active has the old copy's data. The old copy still
+// doesn't qualify if it has durable writes that the active lacks.
 //
 // [contains] overlooks such writes on a dead copy, where they are known to have failed. On a
 // replica they would look like writes that may have succeeded. So canFollow compares the old copy

@@ -22,9 +22,10 @@ func (v *view) goodFirst(nodes []string) []string {
 }
 
 // outranks reports whether the copy on the first node makes a better active than the copy on the
-// second, although the second may have received more. That is so if only the first copy is good, it
-// is in sync, and it lacks nothing but plain writes. Any failover may lose the last plain writes,
-// so they are no reason to prefer a bad copy.
+// second node, although the second copy may have received more changes. Three conditions must hold:
+// the first copy is good and the second isn't, the first copy is in sync, and it lacks nothing but
+// plain writes. Any failover may lose the last plain writes, so those writes are no reason to
+// prefer a bad copy.
 //
 // The two copies' failover logs must have been read, if [contains] needs them.
 func (v *view) outranks(node, other string) bool {
@@ -53,9 +54,10 @@ func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
 	return heir, nil
 }
 
-// withoutUnbuildable returns a chain without the replicas that would have to be built from scratch,
-// if the finding forbids building them. It does so if the active is unreadable, or if the new copy
-// would overwrite a protected one. The argument stale is as in [Decision].Stale.
+// withoutUnbuildable removes from a chain the replicas that would have to be built from scratch, if
+// the vbucket's finding forbids building them. A finding forbids that if the active is unreadable,
+// or if the new copy would overwrite a protected copy. The argument stale is as in
+// [Decision].Stale.
 func (v *view) withoutUnbuildable(chain vbmap.Chain, stale []string) vbmap.Chain {
 	if !v.finding.IsOpen() {
 		return chain

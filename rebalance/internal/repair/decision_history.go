@@ -49,10 +49,10 @@ type Copy struct {
 	// ResumesFrom is the lowest seqno from which the copy can resume without missing a deletion.
 	ResumesFrom uint64
 	// HasLowerTTL means that the copy has a lower maximum TTL for some collection than the bucket
-	// has now, so it may have missed a raise.
+	// has now. The copy may therefore have missed a change that raised that limit.
 	HasLowerTTL bool
-	// MarkedStale means that the copy's node has been away from the bucket since before the last
-	// raise of a maximum TTL. Its streams may have outlasted its failover, so the copy may already
+	// MarkedStale means that a maximum TTL was raised while the copy's node was away from the
+	// bucket. The node's streams may have kept running after its failover, so the copy may already
 	// have applied the old limit to new documents.
 	MarkedStale bool
 	// Producer is the node from which the copy's worker has been told to replicate. It is only set
@@ -137,9 +137,9 @@ const (
 // must be kept. If it has, the second copy can be deleted without loss. The result is [unread] if
 // the answer depends on a failover log that hasn't been read.
 //
-// The first copy contains the second if a stream from the first to the second would need no
-// rollback. It also does if the rollback would only undo a branch without changes, or a snapshot
-// that the second copy hasn't received completely.
+// The first copy contains the second if the second could replicate from the first without a
+// rollback. A rollback is also acceptable if it would only undo a branch without changes, or a
+// snapshot that the second copy hasn't received completely.
 func contains(whole, part Copy) verdict {
 	part = part.acknowledgedPart()
 	if !part.hasData() {
@@ -239,10 +239,10 @@ func lostTail(active, part Copy) bool {
 // clients were writing. No client was told that those writes had succeeded, so they may be dropped.
 // The copies' failover logs must have been read, if [contains] needs them.
 //
-// On any other copy, a durable write that isn't committed may have succeeded all the same. A
+// On any other kind of copy, a durable write that isn't committed may still have succeeded. A
 // replica only receives the commit after the client has got its answer. And a former active that
-// was killed may have lost a commit that was only in memory. Such a copy can be recognised by its
-// newest branch, which begins at the end of its data.
+// was killed may have lost a commit that was only in memory. A killed active can be recognised by
+// its newest branch, which begins at the end of its data.
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()

@@ -20,8 +20,9 @@ import (
 // stop the engine starts no new branch, so a stream wouldn't detect that the copy has diverged.
 
 // decideUnadmitted handles a node whose copy is unadmitted, and has diverged from the other copies.
-// To find out whether it has, decideUnadmitted first decides as if that copy were empty, and then
-// compares the copy with the active of that decision, the heir.
+// To find out whether the copy has diverged, decideUnadmitted first makes a decision as if that
+// copy were empty. The active that this decision chooses is called the heir. decideUnadmitted then
+// compares the unadmitted copy with the heir.
 //
 // If the result diverged is false, the usual rules apply to the vbucket. Otherwise the caller must
 // use the returned decision or hold.

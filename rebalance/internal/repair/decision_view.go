@@ -145,8 +145,9 @@ func (v *view) halfBuiltNodes() []string {
 	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
 
-// durableBeyond returns those of the given nodes whose copies have confirmed durable writes that
-// are missing from the copy on the node in the first argument.
+// durableBeyond compares the copies on several nodes with the copy on the node in the first
+// argument. It returns the nodes whose copies have confirmed durable writes that this first copy
+// lacks.
 func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
@@ -170,9 +171,10 @@ func (v *view) isExcluded(node string) bool {
 // replicas. If a majority would need replicas on nodes that refuse admission, it leaves those out
 // too.
 //
-// But it never takes the majority away from a copy that is already active and has one, because
-// engine 8.0.1 may then abort acknowledged writes. In that case it keeps the refusing replicas, and
-// uses the whole chain if the excluded replicas are needed too.
+// There is one exception. If a copy is already active and its topology has a majority, the new
+// topology must keep a majority, because engine 8.0.1 may otherwise abort acknowledged writes. In
+// that case the topology keeps the replicas on the refusing nodes. If those aren't enough for a
+// majority, it keeps the excluded replicas too.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {

@@ -9,10 +9,10 @@ import (
 )
 
 // A restarted node may turn out to refuse admission, because its disk is full. Its replicas then
-// confirm nothing. That is a problem for a new active that has inherited durable writes, and needs
-// such a replica for its majority. It could never commit the inherited writes, so clients' durable
-// writes would queue up behind them. Nor could the node be failed over, because that would endanger
-// the inherited writes: see [insync.Tracker.Endangered].
+// confirm no writes. That is a problem for a new active that has inherited durable writes, and
+// needs such a replica for its majority. The new active could never commit the inherited writes, so
+// clients' durable writes would queue up behind them. Nor could the refusing node be failed over,
+// because that would endanger the inherited writes: see [insync.Tracker.Endangered].
 //
 // So such a promotion is deferred until the repair has tried to admit the node. If the node has
 // refused, the new active gets a topology without it.

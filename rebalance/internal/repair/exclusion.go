@@ -53,9 +53,9 @@ func (p *phases) exclude(ctx context.Context) {
 // awaitsReplica reports whether a vbucket is only held because a replica doesn't answer, while its
 // active serves clients.
 //
-// It returns false if the vbucket may have been moving. A takeover could then still set the active
-// to dead. The command that sets a topology also sets the state, so it would make that copy active
-// again.
+// It returns false if the vbucket may have been moving, because the move's takeover could still set
+// the active to dead. It would then be unsafe to send that copy a topology: the command also sets
+// the copy's state, so it would make the dead copy active again.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || (p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain)) {

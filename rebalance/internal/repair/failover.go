@@ -78,9 +78,10 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// The failover has stopped the workers of the failed-over nodes. Start them again for the nodes
-	// that are still in the map, because vbuckets were held. Otherwise these nodes wouldn't be
-	// polled until the janitor may run, and the status wouldn't show if one of them crashed.
+	// The failover has stopped the workers of the failed-over nodes. A node is still in the map if
+	// some of its vbuckets were held, so start the workers of such nodes again. Otherwise these
+	// nodes wouldn't be polled until the janitor may run, and the status wouldn't show if one of
+	// them crashed.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
@@ -348,8 +349,9 @@ func (f *failover) addToResult(d FailoverDecision) {
 	}
 }
 
-// demote sets the copies that the failed-over nodes have lost to dead, if they are still active. It
-// runs after all streams from these nodes have ended, and before other copies become active.
+// demote sets the former actives on the failed-over nodes to dead, if they are still in the active
+// state although the failover has replaced them. It runs after all streams from these nodes have
+// ended, and before other copies become active.
 //
 // It skips unresponsive nodes, and doesn't wait for slow ones. The janitor demotes their copies
 // later. If writes were blocked on a node, and its copies could not be demoted, the node stays
@@ -392,7 +394,7 @@ const checkTimeout = 2 * time.Second
 const maxCheckPolls = 3
 
 // pollSurvivors makes the poll for a dry run, and puts the possible losses into the run's result.
-// As long as there are any, it polls again, up to [maxCheckPolls] times in all.
+// As long as a loss is possible, it polls again, up to [maxCheckPolls] times in all.
 func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {

@@ -45,8 +45,8 @@ func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.C
 		return r.Lose(ctx, r.doc, loss)
 	})
 	if errors.Is(err, findings.ErrNotStored) {
-		// The changed findings still apply in this manager. The repair goes on, because clients may
-		// be waiting for it.
+		// Even if they couldn't be stored, the changed findings still apply in this manager. The
+		// repair goes on, because clients may be waiting for it.
 		r.log("janitor").Warn("findings_not_stored", "err", err)
 		return nil
 	}

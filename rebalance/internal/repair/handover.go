@@ -82,9 +82,10 @@ func (f *failover) awaitDisks(ctx context.Context) {
 //     chain has a majority again.
 //
 // The nodes still replicate meanwhile, so clients don't notice the wait. AwaitInherited only
-// returns an error if the first condition isn't met. A commit may be waiting for the disk of a
-// leaving node, and that disk may be the very reason why the node is leaving. If one of the nodes
-// is already known to fail to write, AwaitInherited doesn't wait at all.
+// returns an error if the writes aren't on the new active's disk. A missing commit is no error,
+// because the commit may be waiting for the disk of a leaving node, and that disk may be the very
+// reason why the node is leaving. If one of the nodes is already known to fail to write,
+// AwaitInherited doesn't wait at all.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return nil
@@ -182,16 +183,16 @@ func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bo
 // must have persisted that seqno. In addition, it must either have completed all its durable writes
 // up to there, or all replicas must have persisted the seqno too.
 //
-// The second alternative is needed because a backfill raises the prepared seqno too. The active may
-// then seem to have a pending write for ever.
+// The replicas' disks are accepted as an alternative because a backfill also raises the prepared
+// seqno. After a backfill, the active may therefore seem to have a pending durable write for ever.
 func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
 	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
 }
 
-// awaitCopies polls the given nodes until a check has passed for each of some vbuckets. The
-// function concerns selects these vbuckets by their chains. The check is given the seqno that the
-// active had in the first poll.
+// awaitCopies polls the given nodes until a check has passed for all selected vbuckets. The
+// function in the argument concerns selects the vbuckets by their chains. The check is given the
+// seqno that the vbucket's active had in the first poll.
 //
 // If the context ends, or the wait stalls, awaitCopies returns an error, together with the nodes
 // that are known to be behind.

@@ -169,12 +169,13 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
 // confirm polls the given nodes again after a run, so that the tracker sees what the run has
-// achieved. Until it has, the next failover may be refused. The argument changed asks for at least
-// one poll, even if the tracker isn't waiting for anything.
+// achieved. Until the tracker has seen that, the next failover may be refused. The argument changed
+// asks for at least one poll, even if the tracker isn't waiting for anything.
 //
-// The first polls follow each other at once. confirm only waits for a later poll if that is likely
-// to complete a proof about the voters: see [insync.Tracker.Proving]. Anything else is left to the
-// janitor's next run. A node that doesn't answer is not polled again.
+// The first polls follow each other without a delay. confirm only waits for a delayed poll if that
+// poll is likely to complete the proof that a copy is no longer a voter: see
+// [insync.Tracker.Proving]. Anything else that the tracker is waiting for is left to the janitor's
+// next run. A node that doesn't answer is not polled again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change

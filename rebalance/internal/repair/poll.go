@@ -34,7 +34,7 @@ type poll struct {
 	// because what they have reported about their actives may be outdated.
 	silent engineconn.Failed
 	// cloned lists the nodes whose answers have their own map of copies, which may be modified. The
-	// maps in the other answers are shared with the tracker, and must not be.
+	// maps in the other answers are shared with the tracker, and must not be modified.
 	cloned []string
 	// lowerTTLs lists, by node, the vbuckets whose old copies have a lower maximum TTL than the
 	// bucket. [poll.readTTLs] sets it.

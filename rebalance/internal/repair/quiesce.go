@@ -25,10 +25,10 @@ import (
 // like the writes of a node that is cut off.
 
 // findSlow finds the failed-over nodes that are too slow to be quiesced, because they have missed
-// the last poll. Such a node might block writes, but fail to answer in time. The failover then
-// wouldn't lift the block, and the node would stop serving the vbuckets that it keeps because they
-// are held. That is only to be feared if another server has missed the poll too, since vbuckets are
-// held for a survivor that doesn't answer.
+// the last poll. Such a node might block writes, but fail to answer in time. The failover wouldn't
+// know of the block, and wouldn't lift it. If the failover then held some vbuckets, they would stay
+// on a node that refuses writes. Vbuckets are held when a survivor doesn't answer, so this risk
+// only exists if another server has missed the poll too.
 //
 // findSlow must be called before the nodes' workers are stopped, because the nodes miss every poll
 // after that.

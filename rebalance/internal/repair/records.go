@@ -139,8 +139,9 @@ func (r *Repairer) StreamsInterrupted(node string) {
 }
 
 // Claim claims a bucket for an epoch in which another package sets topologies, as a rebalance does.
-// Those topologies may name any member of a chain, so Claim first makes all excluded replicas
-// voters again.
+// Those topologies may name any member of a chain, including a replica that a repair has excluded
+// from the topology. So Claim first records that all excluded replicas are voters again, which
+// means that they may confirm durable writes.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)
 	if err != nil {
@@ -208,7 +209,8 @@ func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...
 	return r.store(ctx, bucket, record)
 }
 
-// sourcesOf returns, by old active, the vbuckets whose moves build a copy.
+// sourcesOf returns the vbuckets whose moves build a new copy. They are grouped by the node that
+// has the vbucket's active before the move, which is the source of that copy.
 func (r *record) sourcesOf(changes []store.ChainChange) map[string][]uint16 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -264,8 +266,8 @@ func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (
 	return seqnos, err
 }
 
-// AcknowledgeLosses stops reporting the possible losses of a bucket, and returns them. What is
-// known about its copies doesn't change.
+// AcknowledgeLosses stops reporting the possible losses of a bucket, and returns those losses. It
+// doesn't change what the tracker knows about the bucket's copies.
 func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (losses []cluster.PossibleLoss, err error) {
 	err = r.withRecord(ctx, doc, func(record *record) error {
 		before := record.tracker.Clone()

@@ -17,9 +17,10 @@ import (
 var errAdmissionRefused = errors.New("the engine couldn't write to its disk when it loaded the bucket; " +
 	"the manager loads the bucket again once there is room")
 
-// isFinalRefusal reports whether err means that an engine refuses to admit clients for the whole
-// incarnation. It checks the message too, because the status code alone might have another cause,
-// which wouldn't prove that the incarnation has never served clients.
+// isFinalRefusal reports whether err means that an engine will refuse to admit clients until it
+// loads the bucket again, which begins a new incarnation. It checks the error's message as well as
+// its status code. The same code might have another cause, and such an error wouldn't prove that
+// this incarnation has never served clients.
 func isFinalRefusal(err error) bool {
 	e, ok := errors.AsType[*kv.StatusError](err)
 	return ok && e.Op == mcbp.OpEnableTraffic && e.Status == mcbp.StatusInternalError && strings.Contains(e.Message, "write failures")

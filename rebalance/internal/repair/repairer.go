@@ -48,8 +48,8 @@ type Workers interface {
 	// the node.
 	Stop(ctx context.Context, bucket, node string) error
 	// Renew replaces the worker of a bucket on a node whose engine doesn't answer. That ends all
-	// streams into the node, and the new worker has none. Renew returns, by vbucket, the seqno up
-	// to which the node may have confirmed durable writes by then.
+	// streams into the node, and the new worker has none. For each vbucket, Renew returns the seqno
+	// up to which the node may have confirmed durable writes before its streams ended.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
 	// receive messages from its engine.
@@ -61,9 +61,9 @@ type Workers interface {
 	// Interrupted returns when a node that has recovered from an outage was last heard from before
 	// that outage, or the zero time if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped is called if Stop has failed for a node, with Stop's error. It returns the time by
-	// which the node's agent will have discarded its queued commands. The time is zero if the agent
-	// isn't running. The result ok is false if no such time is known.
+	// Dropped returns the time by which a node's agent will have discarded its queued commands. It
+	// is called after Stop has failed for the node, and err is Stop's error. The time is zero if
+	// the agent isn't running. The result ok is false if no such time is known.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
@@ -195,17 +195,19 @@ type run struct {
 	// unsaved lists the nodes on which this run has failed to save the diverged changes of
 	// unadmitted copies. Later rounds hold those vbuckets, instead of discarding the copies.
 	unsaved []string
-	// forecast means that the run records nothing in the tracker, because it only asks what a
-	// failover would do. It doesn't poll the nodes that it would fail over, although they keep
-	// running. So recording its poll would wrongly mark copies as out of sync.
+	// forecast means that the run only asks what a failover would do, and records nothing in the
+	// tracker. Such a run doesn't poll the nodes that it would fail over, although those nodes keep
+	// running. If the tracker were given that incomplete poll, it would wrongly mark copies as out
+	// of sync.
 	forecast bool
-	// checking means that this is a dry run. No streams have been ended yet, so a silent node that
-	// other nodes still hear from may be taking writes right now, and its replicas have to prove
-	// that they keep up with it.
+	// checking means that this is a dry run, which ends no streams. If a node doesn't answer the
+	// manager but other nodes still hear from it, that node may therefore be taking writes right
+	// now. Its replicas then have to prove that they keep up with it.
 	checking bool
-	// reinstating means that the run has used up its one extra round for reinstating excluded
-	// replicas, which follows the round that opens their streams. Replicas that are still excluded
-	// after that wait for the next run.
+	// reinstating means that the run has used up its extra round for excluded replicas. After a
+	// round has opened the streams to such replicas, the run gets one more round to put them back
+	// into their topologies. Replicas that are still excluded after that round wait for the next
+	// run.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool
@@ -319,8 +321,9 @@ func (r *run) release(ctx context.Context) {
 }
 
 // commit stores the decisions, before any of their actions is carried out. It first stores their
-// consequences in the tracker's record, and then stores the changed chains in the map. In that
-// order, the next manager never finds a chain that the record doesn't allow for.
+// consequences in the tracker's record, and then stores the changed chains in the map. If the
+// manager dies between the two writes, the next manager thus never finds a new chain whose
+// consequences are missing from the record.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	now, handedOver := r.now().UTC(), r.oldCopiesOn(ctx)
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {

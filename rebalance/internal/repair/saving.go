@@ -34,8 +34,9 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 }
 
 // saveDiscarded saves the diverged changes of the copies that the given decisions would discard. If
-// it returns true, the caller must poll and decide again before it changes anything. Either saving
-// has changed the states of copies, or a save has failed, and its copies must now be kept.
+// it returns true, the decisions are outdated, and the caller must poll and decide again before it
+// changes anything. That happens if saving has changed the states of copies, or if a save has
+// failed, so that the unsaved copies must now be kept.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {

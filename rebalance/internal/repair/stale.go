@@ -43,7 +43,8 @@ func (r *Repairer) readPurges(ctx context.Context, bucket string, sources map[st
 	return vbs, seqnos
 }
 
-// readSources is [Repairer.readPurges] for the actives whose replicas have caught up in a poll.
+// readSources calls [Repairer.readPurges] for the actives whose replicas have caught up, according
+// to the given poll.
 func (r *Repairer) readSources(ctx context.Context, bucket string, in insync.Poll) (vbs []uint16, seqnos map[uint16]uint64) {
 	var sources map[string][]uint16
 	record := r.record(bucket)
@@ -63,9 +64,9 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 }
 
 // readTTLs finds the old copies that have a lower maximum TTL than the bucket's manifest, and keeps
-// them in p.lowerTTLs. It checks the copies that would resume a stream, if they are in a chain, are
-// reserved, or are on one of the given joining nodes. A node that can't be asked counts as not
-// having answered the poll.
+// them in p.lowerTTLs. It considers the copies that are in a chain, are reserved, or are on one of
+// the given joining nodes. Of those, it only checks the ones that would resume a stream: see
+// [poll.wouldResume]. A node that can't be asked counts as not having answered the poll.
 func (p *poll) readTTLs(ctx context.Context, joining []string) {
 	if len(p.doc.Collections) == 0 {
 		return
