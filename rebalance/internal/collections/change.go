@@ -152,8 +152,9 @@ func (r *round) save(ctx context.Context, next Record) error {
 // send makes the writes, and records which servers have the manifest. During a conflict, it only
 // makes the writes of [facts.writesAfterRestart].
 //
-// The first node is written before all others, because direct writers begin at that node too. So a
-// writer that loses a race has changed no node yet.
+// The manifest is sent to the first node before all others. Programs that write manifests directly
+// to the engines begin at that node too. So if two writers race, the loser is refused at the first
+// node, before it has changed any node.
 //
 // The result rejected means that send has stopped after the first node. It stops if another writer
 // has changed that node's manifest. If the argument tentative is set, which means that the change
@@ -260,7 +261,8 @@ func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	tentative := p.creates || p.modifies
 	rejected, err := r.send(ctx, p.writes, tentative)
 	refusal, isRefused := errors.AsType[*NodeRefusal](err)
-	// New settings can always be taken back, but a creation only while no server has it.
+	// A change of settings can always be undone. The creation of a scope or collection can only be
+	// undone while no server has the new entry.
 	canUndo := rejected || p.modifies
 	switch {
 	case isRefused && canUndo:

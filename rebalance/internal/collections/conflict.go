@@ -53,10 +53,10 @@ func (c *Conflict) Error() string {
 // HasDroppedScope reports whether the conflict is between a dropped scope and a collection in it.
 func (c *Conflict) HasDroppedScope() bool { return c[0].IsScope() && !c[1].IsScope() }
 
-// CanKeep reports whether dropping the other entry resolves the conflict, so that the entry at
-// index i can stay. That is not so if both entries have the same ID and a server has had the other
-// entry, because that server must never get the ID again. Nor can an entry stay if it, or its
-// scope, has been dropped.
+// CanKeep reports whether the entry at index i can stay, if the conflict is resolved by dropping
+// the other entry. It can't stay if both entries have the same ID and a server has had the other
+// entry, because that server must never get the ID again. Nor can it stay if it, or its scope, has
+// already been dropped.
 func (c *Conflict) CanKeep(i int) bool {
 	own, other := c[i], c[1-i]
 	if own.Dropped || c.HasDroppedScope() {
@@ -67,10 +67,11 @@ func (c *Conflict) CanKeep(i int) bool {
 	return hasDifferentID || isOtherOnlyStored
 }
 
-// LostWithout returns an entry whose documents would be lost if the servers in the argument staying
-// took over the actives of the servers in the argument leaving. When a copy becomes active, it
-// drops the collections that its node's manifest lacks. So an entry is at risk if a leaving server
-// has it and a staying server doesn't. The record only lists such entries during a conflict.
+// LostWithout returns a scope or collection whose documents would be lost if some servers took over
+// the actives of others. The argument leaving lists the servers that give up their actives, and the
+// argument staying lists those that take over. When a copy becomes active, it drops the collections
+// that its node's manifest lacks. So an entry is at risk if a leaving server has it and a staying
+// server doesn't. The record only lists such entries during a conflict.
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
@@ -162,8 +163,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for k := range f.record.changed {
 		known.Entries[k] = Settings{}
 	}
-	// The servers on record count even after their failover, because their replicas on other nodes
-	// may still have the entry.
+	// A server that the record lists as having had the entry counts even after its failover,
+	// because its replicas on other nodes may still have the entry.
 	recorded := map[Key][]string{}
 	for _, v := range f.record.unshared {
 		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
@@ -206,8 +207,8 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 // dropped neither on request nor by a direct write. Usually some server must still have the entry.
 //
 // But if the record has a dropped entry with the same ID, v counts as existing even if no server
-// shows it. After a failover, the one copy that we read on a server may have the dropped entry,
-// while the server's other copies have v.
+// shows it. The reason is that we only read one copy on each server. After a failover, that copy
+// may have the dropped entry, while the server's other copies have v.
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
 	hasHolder := len(f.holders(v.Key)) > 0
@@ -249,9 +250,10 @@ func (r Record) wasOn(server string, k Key) bool {
 }
 
 // clashesWith reports whether m has an entry whose ID belongs to another entry in the stored
-// manifest, and which the store isn't known to have dropped. If so, m isn't just an earlier
-// manifest of ours, however low its uid is. It belongs to copies that have refused our later
-// manifests, because they would have had to rename that ID.
+// manifest. Entries that the store is known to have dropped don't count. If there is such a clash,
+// m can't simply be an earlier stored manifest, however low its uid is. Instead, m belongs to
+// copies that have refused the later stored manifests, because accepting them would have meant
+// renaming that ID.
 func (r Record) clashesWith(m Manifest) bool {
 	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return !r.hasChanged(k) })
 }

@@ -60,16 +60,18 @@ type Write struct {
 	Node string
 	// Has is the uid of the manifest that the node had when it was read.
 	Has uint64
-	// First, if set, is sent before Manifest. It is needed if the engine would refuse Manifest as
-	// the successor of its present manifest, for example because the two have different names for
-	// an ID. First replaces that present manifest, which none of the node's active copies follows.
+	// The field First, if set, is a manifest that is sent before the field Manifest. It is needed
+	// if the engine would refuse Manifest as the successor of the engine's present manifest, for
+	// example because the two have different names for an ID. First replaces the present manifest.
+	// None of the node's active copies follows that present manifest.
 	First    *Manifest
 	Manifest Manifest
 }
 
-// maxForeignUID is the highest uid of a joining node's manifest that we are willing to exceed. To
-// replace a manifest that is left over from another bucket, our uid has to rise above that
-// manifest's. But new IDs are derived from our uid, and have only 32 bits.
+// maxForeignUID limits the uid of a manifest that a joining node has left over from another bucket.
+// To replace such a manifest, we have to raise our own uid above that manifest's uid, and we only
+// do so up to this limit. The reason is that new IDs are derived from our uid, and have only 32
+// bits.
 const maxForeignUID = math.MaxUint32 / 2
 
 // decide merges the servers' direct writes into the record, and applies the argument edit unless it
@@ -199,9 +201,10 @@ func (f facts) nextUID() (uid uint64) {
 }
 
 // existingUID reports whether the contents of m can keep the highest existing uid, and returns that
-// uid. They can if the store or a server already has them under that uid, nobody has other contents
-// under it, and no ID would be reused later. Keeping the uid matters, because a needless new uid
-// would make the next write of a direct writer fail.
+// uid. Three conditions must hold: the store or a server already has these contents under that uid,
+// nobody has other contents under that uid, and keeping it wouldn't cause an ID to be reused later.
+// Keeping the uid matters, because a needless new uid would make the next write of a direct writer
+// fail.
 func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	all := f.manifests()
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
@@ -212,9 +215,10 @@ func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	return m.UID, isKnown && !isContested && !reusesIDs
 }
 
-// withEditOf applies an edit to m, and returns the result with the uid of next. The argument next
-// is the edited manifest, and keys are the entries that the edit has touched. Only drops and
-// changes of settings are applied: an entry that m lacks isn't added.
+// withEditOf repeats on m an edit that was made to another manifest. The argument next is that
+// other manifest after the edit, and the argument keys lists the entries that the edit has touched.
+// The result has the uid of next. Only drops and changes of settings are repeated: an entry that m
+// lacks isn't added.
 func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
 	edited := Manifest{next.UID, maps.Clone(m.Entries)}
 	for _, k := range keys {

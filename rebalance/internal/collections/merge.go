@@ -25,8 +25,8 @@ type merge struct {
 }
 
 // reading is a manifest that was read from a server, or from one of its copies, and that may
-// contain direct writes. A manifest that is older than the server's baseline is usually no reading:
-// see [facts.readings].
+// contain direct writes. A manifest that is older than the server's baseline usually doesn't count
+// as a reading: see [facts.readings].
 type reading struct {
 	Manifest
 
@@ -114,13 +114,14 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 	return latest
 }
 
-// mayFollow reports whether w may be derived from a manifest with the given uid: that uid lies
-// between the manifest that the writers began with and their latest one.
+// mayFollow reports whether the direct write w may be derived from a manifest with the given uid.
+// That is possible if the uid lies between the uid of the manifest that the direct writers began
+// with, and the uid of their latest manifest.
 func (w directWrite) mayFollow(uid uint64) bool { return w.baseline < uid && uid < w.UID }
 
 // droppedFrom returns the entries of an earlier manifest that the direct writers have dropped. If w
 // lacks such an entry, there are two explanations: the writers have dropped the entry, or they
-// never knew it. The IDs can prove the latter.
+// never knew it. The IDs can prove that they never knew it.
 //
 // Suppose that w has an entry with the ID n, which the earlier manifest lacks. A dropped entry
 // never returns, so the writers have created that entry themselves. New IDs only rise, so the
@@ -139,8 +140,9 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
 	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
-		// To drop a name and create it again usually takes two manifests. With only one, it is
-		// safer to assume two writers, because a conflict keeps the documents of both.
+		// Dropping a name and creating it again usually takes two manifests. If only one manifest
+		// lies in between, it is safer to assume that two independent writers have each created the
+		// name. That counts as a conflict, which keeps the documents of both entries.
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {

@@ -77,8 +77,9 @@ type change struct {
 	//
 	// Invariant: created is at most the field uid.
 	created uint64
-	// isDirect means that the store has only copied the change from direct writes. No caller was
-	// promised such a change, so a direct write with a higher uid may override it.
+	// isDirect means that the change was made directly on the servers, and that the store has only
+	// copied it from there. The manager has acknowledged the change to no caller, so a direct write
+	// with a higher uid may override it.
 	isDirect bool
 }
 
@@ -129,9 +130,10 @@ func AfterRestore(text []byte) []byte {
 	return r.stored()
 }
 
-// baseline returns the uid of the latest stored manifest that a server is known to have had. If the
-// server has a higher uid and differs from us in an entry that we haven't changed since, the
-// difference comes from a direct write.
+// baseline returns the uid of the latest stored manifest that a server is known to have had.
+// Suppose that the server now has a higher uid than that, and that one of its entries differs from
+// the stored manifest. If the store hasn't changed that entry since the baseline, the difference
+// comes from a direct write.
 func (r Record) baseline(node string) uint64 {
 	if uid, isKnown := r.seen[node]; isKnown {
 		return uid
@@ -156,9 +158,9 @@ func (r Record) NeedsCopy(server Node, uid uint64) bool {
 	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
-// confirmed returns the record with new baselines. The argument servers lists all of the bucket's
-// servers, and the argument taken lists those that now have the record's manifest. History that no
-// server needs any more is removed.
+// confirmed returns the record with new baselines, after the manifest has been sent. The argument
+// servers lists all of the bucket's servers. The argument named taken lists the servers that now
+// have the record's manifest. History that no server needs any more is removed.
 func (r Record) confirmed(servers, taken []string) Record {
 	seen, agreed := map[string]uint64{}, r.UID
 	for _, node := range servers {

@@ -192,9 +192,9 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 	return unmet
 }
 
-// ProblemsOf returns the problems of a bucket, with their kinds and nodes. If the status comes from
-// a manager before 1.3, it only has the problems' texts. The results then name no nodes, and have
-// no kind, except for the problems that say that the bucket is held or full of tombstones.
+// ProblemsOf returns the problems of a bucket, with their kinds and nodes. A status from a manager
+// before release 1.3 only has the problems' texts. The results then name no nodes, and only two
+// problems get a kind: that the bucket is held, and that it is full of tombstones.
 func ProblemsOf(b cluster.BucketStatus) []cluster.HealthProblem {
 	if len(b.ProblemDetails) > 0 {
 		return b.ProblemDetails

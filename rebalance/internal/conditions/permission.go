@@ -23,10 +23,10 @@ type Caller struct {
 	HasBegun bool
 }
 
-// lasting lists the kinds of warning that don't block permission, because a working machine can
-// have them for weeks. Often all machines have such a warning, and the cure is a round of reboots.
-// The warning about a disk that lags behind is included for another reason: a handover waits for
-// the other nodes' disks anyway.
+// lasting lists the kinds of warning that don't keep a machine from getting permission to stop,
+// because a working machine can have them for weeks. Often all machines have such a warning, and
+// the cure is to reboot them one by one. The warning about a disk that lags behind is included for
+// another reason: a handover waits for the other nodes' disks anyway.
 var lasting = []cluster.WarningKind{
 	cluster.WarningDisk, cluster.WarningMemory, cluster.WarningQuota, cluster.WarningConnections,
 	cluster.WarningClock, cluster.WarningEngine, cluster.WarningCompaction, cluster.WarningOpenFiles,
@@ -48,7 +48,8 @@ func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	return slices.DeleteFunc(unmet, func(u cluster.Unmet) bool { return u.Node == c.Node })
 }
 
-// excuse returns b without the problems that are the caller's own, or that no waiting would cure.
+// excuse returns the bucket's status b without the problems that shouldn't block the caller's stop:
+// the caller's own problems, and those that no waiting would cure.
 func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
 	isOnlyOwn := func(p cluster.HealthProblem) bool { return slices.Equal(p.Nodes, []string{c.Node}) }
 	b.Problems, b.ProblemDetails = nil, slices.DeleteFunc(slices.Clone(ProblemsOf(b)), isOnlyOwn)
@@ -79,8 +80,9 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 // own node has a kind of problem, that kind is excused on all nodes. Otherwise, if all certificates
 // expired together, no machine could reboot to get a new one.
 //
-// Nothing counts once the caller is failed over, as it is at the end of its handover. Its own
-// problems are then no longer known, and its reboot takes nothing more from clients.
+// None of these problems counts once the caller is failed over, as it is at the end of its
+// handover. The status then no longer shows the caller's own problems, and clients lose nothing
+// more if the caller reboots.
 func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
 	if slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.FailedOver }) {
 		return nil

@@ -55,17 +55,18 @@ type Finding struct {
 	//
 	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`
-	// Due is the Unix time at which the active may begin to expire documents too early: the
-	// active's [Copy].Expires as of the last [Records.Update]. It is 0 if the active was good then,
-	// or had no early expiry. It is kept apart from Copies so that the next update can still report
-	// the loss, even if the active has changed or the finding has ended meanwhile.
+	// Due is the Unix time at which the active may begin to expire documents too early. It is
+	// copied from the active's [Copy].Expires in each [Records.Update]. It is 0 if the active was
+	// good at the last update, or had no early expiry. The time is kept outside the field Copies so
+	// that the next update can still report the loss, even if the active has changed or the finding
+	// has ended meanwhile.
 	Due int64 `json:"due,omitempty"`
 	// Reported is the latest value of Due for which a loss has been reported, so that no loss is
 	// reported twice. It never decreases.
 	Reported int64 `json:"reported,omitempty"`
 	// Recheck means that a copy has joined the chain while the finding was open, and that the
 	// copies in the chain haven't all been compared since. It stays set when the finding ends, and
-	// only such a full comparison clears it. Since 1.2.
+	// only a comparison of all those copies clears it. The field was added in release 1.2.
 	Recheck bool `json:"recheck,omitempty"`
 }
 
@@ -158,8 +159,8 @@ func (f Finding) Outside(chain vbmap.Chain) []string {
 	return lists.Keep(lists.Exclude(f.nodes(), chain...), func(node string) bool { return f.Protects(node, chain) })
 }
 
-// Shielded returns the chain to use when the janitor has had to promote the active of the given
-// chain, whether that copy is good or not.
+// Shielded takes a chain whose active the janitor has had to promote, whether that copy is good or
+// not. It returns the chain to use instead, which may have one replica fewer.
 //
 // An active whose documents expire too early deletes them from its replicas too. If the promoted
 // copy may do that, Shielded removes one protected replica of another variant from the chain, so
@@ -249,8 +250,9 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 }
 
 // WithoutIntactCopy returns the vbuckets for which an old copy on the given node could be the only
-// intact one. In these vbuckets the active is unreadable, no good copy is known, and the finding
-// says nothing about the node, so nobody has checked whether the node has a copy.
+// intact one. A vbucket qualifies if its active is unreadable, no good copy is known, and its
+// finding doesn't mention the node. The last condition means that nobody has checked whether the
+// node has a copy.
 func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)

@@ -122,9 +122,9 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 
 // WithOldCopies returns the finding after old copies of the vbucket have turned up on the given
 // nodes, outside the chain. If the active is unreadable and the chain has no good copy, it adds the
-// old copies to the finding, which protects them. They may have the documents that the active can't
-// read, although their nodes couldn't be asked when the finding was made. In all other cases the
-// finding is unchanged.
+// old copies to the finding, which protects them. The old copies may have the documents that the
+// active can't read. The finding doesn't know them yet, because their nodes couldn't be asked when
+// it was made. In all other cases the finding is unchanged.
 func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	if !f.IsUnreadable(chain.Active()) || f.Keep(chain) != "" {
 		return f
@@ -186,10 +186,10 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	return f.in(chain)
 }
 
-// in returns the finding as it applies to a vbucket with the given chain. It ends the finding if
-// all copies are good, or if the active is good and no bad copy is left in the chain. The bad
-// copies outside the chain then become obsolete. It also sets Recheck if the chain has a copy that
-// an open finding doesn't know.
+// The method named in returns the finding as it applies to a vbucket with the given chain. It ends
+// the finding if all copies are good, or if the active is good and no bad copy is left in the
+// chain. The bad copies outside the chain then become obsolete. It also sets Recheck if the finding
+// is open, and the chain has a copy that the finding doesn't list.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)

@@ -32,10 +32,10 @@ func (e *Evidence) ExpiresEarly(node string, at int64) {
 	e.expires[node] = earliest(e.expires[node], at)
 }
 
-// expiry returns the new value of [Copy].Expires for a node whose copy is covered by the evidence
-// e. If some copy in the finding was left out of the comparison, that copy may be the one with the
-// later expiries. The comparison then can't show that an early expiry is gone, so the earlier value
-// still counts.
+// expiry returns the new value of [Copy].Expires for a node whose copy took part in the comparison
+// that e describes. The comparison may have left out another copy that the finding lists, and that
+// other copy may be the one in which documents live longer. In that case the comparison can't show
+// that the node's early expiry is gone, so the earlier value still counts.
 func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	expires := e.expires[node]
 	if len(e.Differing) > 1 { // a replica may share the expiry in which the active differs from another
@@ -51,9 +51,10 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	return expires
 }
 
-// at returns the finding with Due and Reported brought up to the given time. The result isLoss
-// means that an early expiry has become due that has not been reported yet. That expiry may be on
-// the active of the given chain, or on the copy that was the active at the previous call.
+// The method named at returns the finding with the fields Due and Reported updated for the given
+// time. The result isLoss means that the time of an early expiry has come, and that this loss has
+// not been reported yet. That expiry may be on the active of the given chain, or on the copy that
+// was the active at the previous call.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
 	before := f.Due
 	f.Due = 0

@@ -128,8 +128,8 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 // because the loss of documents is avoidable there. It returns those vbuckets, and an error that
 // names the better copy of the first one.
 //
-// A replica doesn't count as better if the argument report says that it doesn't answer or lacks
-// changes, because the operator couldn't keep that replica either.
+// A replica doesn't count as a better copy if it doesn't answer or lacks changes, according to the
+// report that is passed in. The operator couldn't choose to keep such a replica anyway.
 func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
 	outOfSync := map[uint16][]string{}
 	for _, d := range report.Differences {

@@ -151,9 +151,9 @@ func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error
 	return &stored, err
 }
 
-// read decodes the value of a key. It logs a value that can't be decoded, and treats it as absent.
-// Returning an error would stop all repairs of the bucket for good, whereas the next comparison
-// finds the same differences again.
+// read decodes the value of a key. If the value can't be decoded, read logs that, and treats the
+// value as absent. Returning an error would stop all repairs of the bucket for good. Losing the
+// findings does less harm, because the next comparison finds the same differences again.
 func (r *Records) read(ctx context.Context, key string, into any) (found bool, err error) {
 	value, _, err := r.Store.Get(ctx, key)
 	if err != nil {

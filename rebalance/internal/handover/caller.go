@@ -52,7 +52,7 @@ func (f Folder) lock(ctx context.Context) (unlock func()) {
 	return nil
 }
 
-// hasNoCaller reports whether it is proved that nobody holds the lock.
+// hasNoCaller reports whether it is proved that no caller holds the lock on the folder.
 func (f Folder) hasNoCaller() bool {
 	dir, err := os.Open(string(f))
 	if err != nil {

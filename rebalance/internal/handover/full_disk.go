@@ -42,8 +42,9 @@ func (f Folder) isFull() bool {
 func (*memory) isFull() bool { return false }
 
 // overwrite replaces the content of an existing file in place. It first fills the file with spaces.
-// Otherwise a reader could see the start of the new answer, with the new ID, followed by the rest
-// of an earlier, final answer. JSON allows the spaces that remain after the new content.
+// Otherwise a reader could see the start of the new answer followed by the rest of an earlier,
+// final answer, and would take that mixture for the final answer to the new request. JSON allows
+// the spaces that remain after the new content.
 func (f Folder) overwrite(name string, content []byte) error {
 	file, err := os.OpenFile(filepath.Join(string(f), name), os.O_WRONLY, 0)
 	if err != nil {

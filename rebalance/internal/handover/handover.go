@@ -22,8 +22,9 @@ import (
 const (
 	// DefaultTimeout applies if the caller's context has no deadline.
 	DefaultTimeout = time.Minute
-	// Expiry is how long a node stays marked after its caller has stopped waiting. If the engine
-	// still runs by then, the stop was called off.
+	// Expiry is how long a node still counts as stopping after its caller has stopped waiting for
+	// the answer. If the engine is still running after that time, the stop is assumed to have been
+	// called off.
 	Expiry = time.Minute
 
 	// maxSilence is how long a call waits without any answer from a leader, unless a leader has
@@ -123,8 +124,8 @@ var errStoppingAnyway = errors.New("another call is stopping the engine without 
 	"Ask again once the engine is back")
 
 // yieldsTo reports whether c has to fail because of another call's request. That is so if c asks
-// for permission and the other request doesn't. c must not hold up a stop that happens anyway, and
-// must not mistake the answer to that stop for a permission.
+// for permission and the other request doesn't. The other stop may happen whatever the answer is,
+// so c must not hold it up. Nor must c mistake the answer to that other stop for a permission.
 func (c Call) yieldsTo(other Stop) bool {
 	return c.Kind == Permission && other.ID != "" && other.Kind != c.Kind
 }
@@ -168,8 +169,9 @@ func (w *waiter) await(ctx context.Context) error {
 		case w.last.Final && w.last.ID == w.own.ID:
 			return errors.New(printable.Line(w.last.Problem))
 		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)):
-			// A later call has replaced our request, and has failed. It may have had less time than
-			// we have, so we ask again.
+			// A later call has replaced our request in the mailbox, and that call has failed. It
+			// may only have failed because it had less time than we have, so we post our request
+			// again.
 			w.last = delivery{}
 			if err := w.post(ctx); err != nil {
 				return err

@@ -79,7 +79,7 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 		err = nil
 	case n.Problem == cluster.NodeNotPersisting && d.State != cluster.FailingOver && len(catalog.InChains(d.Buckets, []string{p.Node})) > 0:
 		// The node is still in some buckets, and has changes there that a restart would lose. So an
-		// operator has to move the vbuckets of those buckets first.
+		// operator has to move those buckets' vbuckets away first.
 		r.Manual, err = true, errors.New(n.Reason)
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))

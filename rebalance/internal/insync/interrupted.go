@@ -6,9 +6,9 @@ import (
 )
 
 // The streams into a node end when its workers do. That happens when the node's agent restarts, and
-// when the node gets another address or another agent. The manager learns of such an event at once.
-// It takes some more seconds until a poll shows that the streams are gone, and the replicas get
-// their gaps.
+// when the node gets another address or another agent. After the manager has learnt of such an
+// event, it takes some more seconds until a poll shows that the streams are gone, and the replicas
+// get their gaps.
 //
 // During those seconds, the status must not say that the node's replicas are in sync, or a script
 // would go on to stop the next node. So [Tracker.Safety] counts them as out of sync until a poll

@@ -41,10 +41,11 @@ type past struct {
 type origin struct {
 	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest effective limit that the collection may have had under other own
-	// limits since this origin, or 0 if there were none. It only covers limits that have been
-	// replaced, so it leaves out the current limit. It never decreases. If it is above the origin's
-	// limit, the collection must not return to that limit.
+	// Highest is the highest effective limit that the collection may have had since this origin,
+	// while its own limit was different from the field Limit. It is 0 if the collection has had no
+	// other own limit. It only covers limits that have been replaced, so it leaves out the current
+	// limit. It never decreases. If Highest is above the origin's limit, the collection must not
+	// return to the origin's limit.
 	Highest int64 `json:"highest,omitempty"`
 }
 
@@ -169,8 +170,8 @@ func (h History) After(now, next Limits, branches uint32) History {
 	return after
 }
 
-// leave records that a modification is replacing the collection's own limit, which is passed as
-// own. The argument branches is as for [History.After].
+// leave records that a modification is replacing the collection's own limit. The argument own is
+// the limit that is being replaced, and the argument branches is as for [History.After].
 //
 // The replaced limit becomes an origin if a creation event may have been written while it was in
 // force. That is so at the collection's first modification, and whenever the checksum has changed

@@ -16,8 +16,8 @@ import (
 const (
 	// Unlimited is the effective limit of a collection whose documents may live for ever.
 	Unlimited int64 = math.MaxInt64
-	// inherited takes the place of the own limit for a collection that has none, and so uses the
-	// bucket's limit.
+	// The constant inherited stands in for the own limit of a collection that has no limit of its
+	// own, and so uses the bucket's limit.
 	inherited = -1
 
 	// defaultCollection is the ID of the default collection.
@@ -109,8 +109,9 @@ func (l Limits) Modified(next Limits) []uint32 {
 	return slices.Compact(ids)
 }
 
-// Exceed reports whether going from the limits in the argument earlier to those in l is a raise:
-// whether l lets the documents of the bucket, or of any collection, live longer.
+// Exceed reports whether the limits in l let any documents live longer than the given earlier
+// limits did, in the bucket or in any collection. If so, the change from the earlier limits to l is
+// a raise.
 func (l Limits) Exceed(earlier Limits) bool {
 	isRaised := func(id uint32) bool { return l.Effective(id) > earlier.Effective(id) }
 	return l.resolve(inherited) > earlier.resolve(inherited) || slices.ContainsFunc(earlier.Modified(l), isRaised)

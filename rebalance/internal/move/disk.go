@@ -35,15 +35,16 @@ type diskWait struct {
 // seqnoToPersist returns the seqno that the copies must persist. The argument now has the old
 // active's current seqnos. Normally the result is its high seqno.
 //
-// The swaps of a handover may wait for less. Its buckets move one after the other, but share the
-// disks. So all its swaps only wait for the writes from before the handover began, which takes one
-// round for all buckets. The effect is the same as if all these swaps had begun their wait at that
-// time, and had been queueing for their switch ever since.
+// A swap (a move that only reorders a chain) may wait for a lower seqno if it is part of a
+// handover. A handover moves one bucket after the other, but the buckets share the disks. So all
+// swaps of the handover only wait for the writes from before the handover began, and one round of
+// flushes then serves all buckets. The effect is the same as if all these swaps had begun their
+// wait at that time, and had been queueing for their switch ever since.
 //
-// A swap must still wait for all writes up to now in two cases. One is that its vbucket has had a
-// durable write meanwhile, because the new chain didn't have to confirm that write. The other is
-// that a disk that it waits for isn't seen to work, because the old seqno may be the last that this
-// disk ever persists: see [Mover.ShareWait].
+// A swap must still wait for all writes up to now in two cases. The first is that its vbucket has
+// had a durable write since the handover began, because the new chain didn't have to confirm that
+// write. The second is that one of the disks that the swap waits for isn't seen to work. Such a
+// disk might persist the earlier seqno, and nothing after it: see [Mover.ShareWait].
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
@@ -138,12 +139,14 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 }
 
 // leavesDisksToBarrier reports whether the step "persist" may end as soon as the copies have
-// received the data, without waiting for their disks. That is allowed for a swap in a handover if
-// its barrier is still to come, and saves the swap one of its two waits for the disks.
+// received the data, without waiting for their disks. That is allowed for a swap in a handover,
+// provided that the swap will wait for the disks again later, in its barrier. The swap then waits
+// for the disks once instead of twice.
 //
-// No write depends on the first wait, because the barrier waits for a later seqno on the same
-// disks. The first wait only keeps a copy that is still persisting its backfill from delaying
-// durable writes, and such a delay costs less than a missed deadline.
+// Skipping the first wait endangers no write, because the barrier waits for a later seqno on the
+// same disks. The only purpose of the first wait is to keep durable writes from being delayed by a
+// copy that is still persisting its backfill. Such a delay costs less than missing the handover's
+// deadline.
 func (m *Machine) leavesDisksToBarrier() bool {
 	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }
@@ -153,7 +156,7 @@ func (m *Machine) hasPassedDisks() bool {
 	return !slices.Contains(m.steps[m.at+1:], cluster.StepBarrier)
 }
 
-// Proceed lets a move continue that has reported [Ready].
+// Proceed lets the move continue after it has reported [Ready].
 func (m *Machine) Proceed() []Effect {
 	if m.over || !m.waits.queued {
 		return nil

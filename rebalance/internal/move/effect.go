@@ -22,15 +22,15 @@ type (
 		// Next is the node's next command if this one succeeds, or nil if that is not known yet.
 		Next workercmd.Command
 	}
-	// Commit puts the new chains into the map if the old ones are still there. It is answered like
-	// an [Ask].
+	// Commit puts the new chains into the map, provided that the map still has the old chains. Its
+	// result goes to [Machine.Answered], like the answer to an [Ask].
 	Commit struct {
 		ID    int
 		Plans []Plan
 	}
-	// OfMove wraps an effect of one move in a [Set]. Requests are never wrapped, because the set
-	// combines them into its own. Each move reports its outcome in a wrapped [Finished], so the
-	// set's own Finished is empty.
+	// OfMove wraps an effect of one move in a [Set]. A move's requests are never wrapped, because
+	// the set combines the requests of all its moves, and sends them itself. Each move reports its
+	// outcome in a wrapped [Finished], so the set's own Finished is empty.
 	OfMove struct {
 		VB     uint16
 		Effect Effect

@@ -109,9 +109,9 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// A stream that has an owner is only reopened by that owner. This token has none, so from
-		// now on the node's replication manager reopens these streams if they are lost. Streams
-		// that are already open stay open.
+		// If a stream was opened with a token that names an owner, only that owner may reopen it.
+		// This token names no owner, so from now on the node's replication manager reopens these
+		// streams if they are lost. Streams that are already open stay open.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -172,8 +172,9 @@ type Machine struct {
 	// with the cause, by consumer. The move fails when the answer arrives.
 	lost map[string]error
 	// reopen is the set of consumers whose stream has ended before the move reached the step
-	// "stream". A consumer may have opened that stream ahead of time, in which case its answer is
-	// out of date. So the move requests the stream once more.
+	// "stream". A consumer may have opened that stream ahead of time, and would then answer the
+	// step with a success that is out of date. So the move requests the stream from these consumers
+	// once more.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
@@ -454,8 +455,8 @@ func (m *Machine) leave(f Failure) {
 }
 
 // StreamEnded handles the unexpected end of a stream of this vbucket. While copies are being built,
-// that fails the move. From the takeover on, the event is ignored, because the commands themselves
-// fail.
+// that fails the move. From the takeover on, the event is ignored, because a command that needs the
+// lost stream then fails by itself.
 func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	if m.over || producer != m.plan.From || !m.plan.Build.Contains(consumer) {
 		return nil
@@ -477,8 +478,8 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 }
 
 // Stop ends the move. If its switch has begun, the move completes instead, which doesn't take long.
-// The exception is a switch whose stream a producer refuses for lack of memory. That could take
-// long, so such a move ends too.
+// The exception is a move whose switch is waiting for a stream that the producer refuses for lack
+// of memory. That wait could be long, so such a move ends too.
 func (m *Machine) Stop() []Effect {
 	if m.over || (m.isSwitching() && !m.waits.isPostponed()) {
 		m.stopping = true
@@ -487,9 +488,10 @@ func (m *Machine) Stop() []Effect {
 	return m.fail(Failure{Why: Stopped})
 }
 
-// Abort reverts the move, or returns false if it is too late. The other moves continue, and no
-// janitor runs in between, so the move itself restores everything that clients and replications
-// would notice. An aborted move ends with a [Failure]. Abort may be called again.
+// Abort reverts the move, or returns false if it is too late for that. The bucket's other moves
+// continue, so the janitor doesn't get to clean up after this one. The move itself therefore undoes
+// every change that clients and replications would notice. An aborted move ends with a [Failure].
+// Abort may be called again.
 func (m *Machine) Abort() ([]Effect, bool) {
 	if m.aborted {
 		return nil, true

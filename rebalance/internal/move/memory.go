@@ -14,7 +14,8 @@ import (
 // is usually temporary, so a move retries the request until the step's watchdog fires.
 
 // refusal is a producer's last refusal of a stream. The field id is the ID of the refused request,
-// which counts as unanswered until it is repeated. The field pause is the delay before that.
+// which counts as unanswered until it is repeated. The field pause is the delay before the request
+// is repeated.
 type refusal struct {
 	id       int
 	producer string

@@ -13,19 +13,20 @@ import (
 // Mover decides which moves of a bucket run together: see "When a move starts" in the package
 // documentation.
 //
-// The first failure ends all moves, and is reported as the cause. The mover doesn't wait until the
-// workers have finished the commands of the other moves, because the workers do that themselves
-// before they accept the next epoch.
+// The first failure ends all moves, and is reported as the cause. The workers may still be running
+// commands of the other moves at that time. The mover needn't wait for those commands, because each
+// worker finishes its commands before it accepts the next epoch.
 type Mover struct {
 	schedule *schedule.Schedule
 	limits   schedule.Limits
 	// plans has the moves that haven't ended. inFlight has those of them that have started.
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits the moves in flight that are neither backfilling nor parked. If the
-	// store stops answering, all of these moves get stuck after their takeovers. Only the new
-	// active then serves each vbucket, while clients still have the old map. The same number limits
-	// the queue of ready moves, and the size of a normal batch of swaps.
+	// mostAfterBackfill limits the moves in flight that are neither backfilling nor parked. The
+	// limit matters if the store stops answering, because all of these moves then get stuck after
+	// their takeovers. Clients can't find those vbuckets: only the new actives serve them, and the
+	// map still names the old actives. The same number limits the queue of ready moves, and the
+	// size of a normal batch of swaps.
 	mostAfterBackfill int
 	parked            parking
 
@@ -44,14 +45,16 @@ type Mover struct {
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
-	// sizes shows whether the vbuckets are nearly empty, and mostSmall is how many backfills may
-	// run if they are. mostSmall also limits how many ready moves each node may be switching.
+	// The field sizes shows whether the vbuckets are nearly empty. If they are, mostSmall is how
+	// many backfills may run at a time. mostSmall also limits how many ready moves each node may be
+	// switching.
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps means that no move creates or deletes a copy.
 	onlySwaps bool
-	// starts sizes the batches of new swaps, and switches the batches of swaps that are ready for
-	// their switch. Both are nil unless [Mover.Hurry] was called.
+	// The field starts chooses the size of the batches of new swaps. The field switches chooses the
+	// size of the batches of swaps that are ready for their switch. Both are nil unless
+	// [Mover.Hurry] was called.
 	starts, switches *urgentBatch
 	// earlier and flushing are from [Mover.ShareWait].
 	earlier  map[string]workercmd.Copies
@@ -376,8 +379,8 @@ func (m *Mover) Fail(err error) []MoverEffect {
 	return m.end(nil, err)
 }
 
-// Stop stops all moves, except those whose switch has begun: these complete first. The cause comes
-// back in [Over].
+// Stop stops all moves, except those whose switch has begun: these complete first. The given cause
+// is reported in the final effect, [Over].
 func (m *Mover) Stop(cause error) []MoverEffect {
 	if m.over || m.stopping != nil {
 		return nil
@@ -440,10 +443,10 @@ func (m *Mover) InFlight(vb uint16) (p Plan, ok bool) {
 // AbortedMoves returns the vbuckets whose moves were aborted, in the order in which that happened.
 func (m *Mover) AbortedMoves() []uint16 { return slices.Clone(m.aborted) }
 
-// Blame returns the move to which a replication's crash is attributed: a move in flight that
-// depends on that replication. If the argument named lists vbuckets, only their moves are
-// considered. The result only serves to describe the failure, because the crash ends all moves even
-// if there is no such move.
+// Blame finds the move to which the crash of a replication is attributed: a move in flight that
+// depends on that replication. If vbuckets are given in the argument named, only their moves are
+// considered. The result only serves to describe the failure. The crash ends all moves, even if
+// none of them depends on the replication.
 func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok bool) {
 	if len(named) == 0 {
 		named = slices.Sorted(maps.Keys(m.inFlight))

@@ -24,8 +24,9 @@ const (
 
 // parking is the state of the parked moves.
 type parking struct {
-	// The field all has every parked move. The field building has those of them that build new
-	// copies, and the field unpersisted has those in building whose backfill isn't on disk yet.
+	// The three fields list parked moves, and each is a subset of the one before. The field all has
+	// every parked move. The field building has the parked moves that build new copies. The field
+	// unpersisted has the building moves whose backfill isn't on disk yet.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue for the switch.
 	ready []uint16
@@ -80,9 +81,9 @@ func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 }
 
 // hasRoomToPark reports whether one more move with new copies may be parked. The argument
-// isUnpersisted says whether that move's backfill is still only in memory. Keys are hashed, so all
-// vbuckets have about the same size, and the mean traffic of the moves so far is a good estimate of
-// it.
+// isUnpersisted says whether that move's backfill is still only in memory. The size of the move's
+// vbucket is estimated from the mean traffic of the moves so far. That works because keys are
+// hashed, so all vbuckets have about the same size.
 func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
 	size := (m.bytes.carried - m.bytes.afterSet) / uint64(max(m.bytes.done, 1))
 	fits := func(moves map[uint16]bool, most uint64) bool { return uint64(len(moves)+1)*size <= most }

@@ -39,8 +39,8 @@ func (p *Plan) SetSize(items, bytes uint64, l Limits) {
 // is small.
 func (p Plan) Items() (count uint64, small bool) { return p.items, p.small }
 
-// mayStartSet reports whether the next moves may run as a set. They may not if an operator has
-// limited the number of moves, because too few could then run together.
+// mayStartSet reports whether the next moves may run as a set. It returns false if an operator has
+// limited the number of moves, because too few moves could then run together.
 func (m *Mover) mayStartSet() bool {
 	return len(m.inFlight) == 0 && m.now.Sub(m.began) < sizesValidFor &&
 		m.limits.MovesPerNode <= 0 && m.limits.BackfillsPerNode <= 0 &&

@@ -16,17 +16,20 @@ type Plan struct {
 	// Build lists the nodes that need all the data before the switch. These are the members of the
 	// new chain, except the old active. They include replicas that already have a copy.
 	Build vbmap.Chain
-	// Fed are the nodes whose stream from the old active ends with the switch.
+	// Fed lists the nodes that replicate from the old active until the switch, which ends their
+	// streams.
 	Fed vbmap.Chain
 	// Follow lists the replicas of the new chain, which replicate from the new active after the
 	// switch.
 	Follow vbmap.Chain
 	// Drop are the nodes that lose their copy.
 	Drop vbmap.Chain
-	// Stale are the new copies whose nodes have an old copy that must be deleted first.
+	// Stale lists the nodes that get a new copy, but still have an old copy that must be deleted
+	// first.
 	Stale []string
-	// Files are the new copies that start from the old active's file. If the bucket is configured
-	// to copy files, NoFiles gives the reason for each new copy that is not in Files.
+	// Files lists the nodes whose new copies start from the old active's data file. If the bucket
+	// is configured to copy files, NoFiles says for each of the other new copies why it doesn't
+	// start from that file.
 	Files   []string
 	NoFiles map[string]string
 	// PersistsActive makes the barrier wait for the old active's disk too. Otherwise a move that

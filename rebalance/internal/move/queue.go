@@ -11,9 +11,10 @@ import (
 
 // A copy may make no progress for a long time although nothing is wrong. An engine runs at most 64
 // backfills for a connection and queues the rest, and a disk persists one vbucket after another.
-// After an add-back, hundreds of replicas may be queued ahead of a move. So their progress counts
-// as progress of the move, but only up to the seqnos that the producer had when the move began to
-// wait: otherwise client writes would hide a hang forever.
+// After an add-back, hundreds of replicas may be queued ahead of a move. So the progress of those
+// queued replicas counts as progress of the move. It only counts up to the seqnos that the producer
+// had when the move began to wait. Otherwise the replication of new client writes would look like
+// progress, and would hide a hang for ever.
 
 // queue is the data that one consumer had yet to persist from the move's producer, in all vbuckets,
 // when the move began to wait.

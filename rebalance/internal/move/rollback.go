@@ -8,11 +8,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A node that returns may still have an old copy, from which its move continues. That copy often
-// has to roll back first: a crash has given it a history branch that the active doesn't know, or
-// the active has purged tombstones since. The rollback loses nothing: the repair that precedes the
-// moves has found all of the copy's data on the active, so even deleting the copy would be safe. A
-// member of the old chain is never rolled back: it may have confirmed durable writes.
+// A node that returns may still have an old copy, and a move to that node then only has to bring
+// the copy up to date. The copy often has to roll back first, either because a crash has given it a
+// history branch that the active doesn't know, or because the active has purged tombstones since.
+// The rollback loses nothing. The repair that precedes the moves has found all of the copy's data
+// on the active, so even deleting the copy would be safe. But a member of the old chain is never
+// rolled back, because it may have confirmed durable writes.
 
 // rollback handles a stream request r that failed because the copy has to roll back. It returns a
 // command that opens the stream and allows the rollback, or nil if err is another error or the copy

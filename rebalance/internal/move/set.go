@@ -100,8 +100,9 @@ const (
 	// bucket.
 	firstReading = 40 * time.Millisecond
 	lastReading  = 320 * time.Millisecond
-	// flushTime is about how long a fast disk takes to persist one copy. Readings that come before
-	// all copies can be on disk only slow the engine down.
+	// flushTime is about how long a fast disk takes to persist one copy. There is no point in
+	// querying a node before all its new copies can be on disk, and such queries would slow the
+	// engine down.
 	flushTime = 2 * time.Millisecond
 	// commitDelay is how long a vbucket that is ready to commit waits for the other vbuckets.
 	commitDelay = 500 * time.Millisecond
@@ -258,8 +259,9 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		stream, _ := c.command.(workercmd.SetStream)
 		switch {
 		case isState && n.load != "" && !n.restoring:
-			// States are only combined if the incarnation has an ID. Without one, ApplyStates
-			// wouldn't notice a restart, whereas SetState does.
+			// Changes of state are only combined into one ApplyStates if the bucket's incarnation
+			// on the node has an ID. ApplyStates needs that ID to notice that the engine has
+			// restarted, whereas SetState notices a restart without it.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -304,7 +306,8 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 	}
 	var partial *dcp.ApplyError
 	if errors.As(err, &partial) {
-		// The vbuckets at fault come first, because the first failure is reported as the cause.
+		// The vbuckets that have caused the error are handled first, because the first failure is
+		// reported as the cause.
 		for _, c := range b.calls {
 			if own := partial.ByVB[c.move.plan.VB]; own != nil {
 				s.answer(c, nil, own)

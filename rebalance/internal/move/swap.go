@@ -23,8 +23,9 @@ const (
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
 	// urgentSwitchTime replaces urgentBatchTime for batches of parked swaps, which only have their
-	// switch left. On overloaded nodes, the round trips alone take that long, so a smaller batch
-	// would be no faster. That is why these batches never shrink below firstUrgentBatch.
+	// switch left. On overloaded nodes, the round trips alone take as long as urgentSwitchTime, so
+	// a smaller batch would be no faster. That is why batches of parked swaps never shrink below
+	// firstUrgentBatch.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 
@@ -79,8 +80,9 @@ func (m *Mover) Hurry() {
 	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
 }
 
-// urgentBatch chooses the size of each batch so that the batch takes the target time, if its swaps
-// are as fast as those of the previous batch. The methods of a nil urgentBatch do nothing.
+// urgentBatch chooses the size of each batch so that the batch should take the target time. It
+// assumes that the swaps will be as fast as those of the previous batch. The methods of a nil
+// urgentBatch do nothing.
 type urgentBatch struct {
 	target time.Duration
 	least  int
@@ -90,8 +92,8 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// Smaller batches aren't timed. They count as nearly done from the start, so their time
-	// would say nothing.
+	// A batch that is smaller than this isn't timed. It counts as nearly done from the start, so
+	// its duration would say nothing about the speed of its swaps.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}

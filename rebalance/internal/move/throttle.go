@@ -9,8 +9,8 @@ import (
 //
 // It is a token bucket that may go into debt, because the size of a vbucket is not known
 // beforehand, and a move in progress is not slowed down. It reserves the bytes that the running
-// backfills are still expected to transfer. Backfills run one at a time until the first has ended,
-// because only then is there an estimate.
+// backfills are still expected to transfer. That expectation is based on the backfills that have
+// ended, so backfills run one at a time until the first has ended.
 type byteLimit struct {
 	rate int64 // in bytes per second, 0 if there is no limit
 	// credit is how much may be transferred now: at most one second's worth, and negative if too

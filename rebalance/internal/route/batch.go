@@ -73,10 +73,11 @@ type part struct {
 	// key is set if another call is using that key. Its requests may have to wait, so they get a
 	// part of their own.
 	key string
-	// behind is set instead of key if the only other user of the key is an earlier batch that is in
-	// doubt. It is the lock of that batch. All keys behind that lock form one part, so that a
-	// repeated batch needs one goroutine instead of one for each key. The part's first request
-	// waits for the lock, and the rest are then split again.
+	// The field behind is set instead of the field key if the only other user of the key is an
+	// earlier batch that has returned without its answers. It holds the lock of that earlier batch.
+	// All keys that wait for that lock form one part, so that a repeated batch needs one goroutine
+	// instead of one for each key. The part's first request waits for the lock, and the remaining
+	// requests are then split again.
 	behind *keyLock
 	// sender spreads durable writes over several parts, by vbucket, so that they run in parallel.
 	// It is 0 for plain writes.
@@ -152,8 +153,9 @@ func groupBy[Item any, L comparable](items []Item, label func(Item) L) map[L][]i
 	return groups
 }
 
-// byNode returns the indexes of the requests for each node, which is the one at position in the
-// chain of a request's vbucket. If the chain has no node there, the request is listed under "".
+// byNode groups the indexes of the requests by node. A request's node is the one at the given
+// position in the chain of the request's vbucket. If the chain has no node there, the request is
+// listed under "".
 func (m *Map) byNode(position int, requests []mcbp.Packet) map[string][]int {
 	return groupBy(requests, func(request mcbp.Packet) string { return m.at(m.chains, request.VBucket, position) })
 }

@@ -219,8 +219,8 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 	return gaveUp(ctx, fmt.Sprintf("document %q", key), last)
 }
 
-// gaveUp returns the error for an operation whose context has ended. what names the operation's
-// subject, and last is the error of its last attempt, if any.
+// gaveUp returns the error for an operation whose context has ended. The argument what names the
+// operation's subject, and the argument last is the error of its last attempt, if any.
 func gaveUp(ctx context.Context, what string, last error) error {
 	if last == nil || errors.Is(last, context.Cause(ctx)) {
 		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
@@ -228,11 +228,11 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), hideNotFound(last))
 }
 
-// Attempt runs op once, on the connection that reads from the node at addr share. If op fails
-// without an answer from the node, the error is an *[UnansweredError].
+// Attempt runs op once, on the connection that is shared by all reads from the node at addr. If op
+// fails without an answer from the node, the error is an *[UnansweredError].
 //
-// routed is the map in which addr was found. op only runs if the node has the same bucket that
-// routed describes. Pass nil to skip that check.
+// The argument routed is the map in which addr was found. op only runs if the node has the same
+// bucket that this map describes. Pass nil to skip that check.
 func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
@@ -266,10 +266,10 @@ func (c *Client) connect(ctx context.Context, session *session, routed *Map, add
 	return node, ctx.Err() != nil, err
 }
 
-// checkBucket returns an error unless the connection is bound to the bucket that routed describes.
-// A bucket may have been deleted, and created again with another number of vbuckets. Requests that
-// the old map has routed would then put their keys into the wrong vbuckets, and the node wouldn't
-// object.
+// checkBucket returns an error unless the connection is bound to the bucket that is described by
+// the map in the argument routed. A bucket may have been deleted, and created again with another
+// number of vbuckets. Requests that were routed by the old map would then put their keys into the
+// wrong vbuckets, and the node wouldn't object.
 //
 // The check asks the node for its map. A connection that has passed the check isn't asked again.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {

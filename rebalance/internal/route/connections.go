@@ -20,8 +20,8 @@ type session struct {
 	checked atomic.Pointer[checkedConnection]
 }
 
-// untilSilent returns a context that times out when conn has had no answer for timeout. Silence
-// before the call doesn't count.
+// untilSilent returns a context that times out once conn has received no answer for the given
+// timeout. Any silence before the call of untilSilent doesn't count.
 func untilSilent(ctx context.Context, conn *kv.Client, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	watch := func() error {

@@ -20,9 +20,9 @@ import (
 
 // bootstrap gets the client's first map. It asks all seeds, and keeps the newest of their maps.
 //
-// failed has the errors of the seeds that sent no map. hopeless means that every seed has failed
-// permanently, so that trying again is pointless. err is only set if the seeds have different
-// buckets.
+// The result failed has the errors of the seeds that sent no map. The result hopeless means that
+// every seed has failed permanently, so that trying again is pointless. The error is only set if
+// the seeds have different buckets.
 func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, err error) {
 	select {
 	case c.fetching <- struct{}{}:

@@ -35,8 +35,9 @@ type keyLock struct {
 	// calls counts the calls that hold the lock or wait for it. That includes calls that have
 	// returned while their writes are in doubt. When it drops to 0, the lock leaves its queues.
 	calls int
-	// callsInDoubt counts those of calls that have returned without an answer. No other lock passes
-	// this one while it is above 0, because a later write could then be overwritten.
+	// callsInDoubt counts the lock's calls that have returned without an answer. While it is above
+	// 0, no other lock may pass this one in a queue, because an unanswered write could then
+	// overwrite a later write.
 	callsInDoubt int
 	// granted is closed when the phase becomes writing.
 	granted chan struct{}
@@ -93,9 +94,9 @@ func (n *nodeWrites) enqueue(w *call) *keyLock {
 	return lock
 }
 
-// placeIn returns the index at which w belongs in its key's queue. That is the end of the queue,
-// unless w may pass some locks. It then goes ahead of the earliest of those, but never ahead of a
-// granted lock that it may not pass.
+// placeIn returns the index at which w belongs in its key's queue. Normally that is the end of the
+// queue. If w may pass some locks, it goes ahead of the earliest of those locks. But it never goes
+// ahead of a granted lock that it may not pass.
 func (w *call) placeIn(queue []*keyLock) int {
 	at := len(queue)
 	for i, lock := range slices.Backward(queue) {
@@ -109,8 +110,10 @@ func (w *call) placeIn(queue []*keyLock) int {
 	return at
 }
 
-// mayPassLockWithoutLane reports whether w is a plain write, and lock is of another kind and waits
-// for a lane. A dead replica can keep those lanes busy for long, and plain writes need no replica.
+// mayPassLockWithoutLane reports whether w may pass a lock that is still waiting for a lane. It may
+// if w is a plain write, and the lock is for another kind of write. A dead replica can keep the
+// lanes for those other kinds busy for a long time, and a plain write shouldn't wait for them,
+// because it needs no replica.
 func (w *call) mayPassLockWithoutLane(lock *keyLock) bool {
 	return w.kind == PlainWrite && lock.kind != PlainWrite && lock.phase == awaitingLane
 }
@@ -130,8 +133,9 @@ func (w *call) mayPassCallback(lock *keyLock) bool {
 	return isRunningCallback && (w.isNested || isSinglePlainWrite || lock.lane.isUnused())
 }
 
-// lockToShare returns one of the locks ahead of w that w can join, or nil. Searching from the back,
-// it skips locks that still await the key: their calls are unsent, so w needs no order with them.
+// lockToShare returns one of the locks ahead of w that w can join, or nil. It searches from the
+// back of the queue, and skips the locks that are still waiting for the key. The calls of those
+// locks haven't been sent, so it doesn't matter whether w is executed before or after them.
 func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 	for _, lock := range slices.Backward(ahead) {
 		if lock.canBeSharedBy(w, len(ahead) == 1) {
@@ -147,8 +151,9 @@ func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 // canBeSharedBy reports whether w, a call with one key, may join the lock. A durable write shares
 // nothing, because nothing may be sent behind it.
 //
-// isAlone means that this is the only lock ahead of w. A lock that has its lane is only shared in
-// that case. Otherwise a steady stream of calls could keep it from ever passing the key on.
+// The argument isAlone means that this is the only lock ahead of w. Once a lock has its lane, w may
+// only join it in that case. Otherwise a steady stream of joining calls could keep the lock from
+// ever being released to the locks that wait behind it.
 func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	isCompatible := lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1
 	if !isCompatible || lock.calls >= maxCalls {
@@ -253,14 +258,14 @@ func (n *nodeWrites) release(lock *keyLock) {
 	}
 }
 
-// passOverLateWrites reorders a queue that has waited for the lock, if the lock's durable write has
-// just finished. waiting is the phase in which locks wait in that queue.
+// passOverLateWrites reorders a queue of waiting locks, if the durable write that they have waited
+// for has just finished. The argument waiting is the phase of the locks in that queue.
 //
-// A durable write is late if it has less time left than the finished one took, plus a quarter. A
-// wider margin would fail writes that could still succeed. If the queue begins with late writes,
-// the first lock behind them goes to the front. Otherwise, in a long queue, each write would be
-// sent just before its deadline, and nearly all would time out. All these calls are unsent, so they
-// need no order.
+// A waiting durable write is late if the time until its deadline is less than 1.25 times the
+// duration of the write that has just finished. A wider margin would fail writes that could still
+// succeed. If the queue begins with late writes, the first lock behind them goes to the front.
+// Otherwise, in a long queue, each write would be sent just before its deadline, and nearly all
+// would time out. None of these calls has been sent, so their order may be changed.
 func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
 	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return

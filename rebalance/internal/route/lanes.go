@@ -38,9 +38,10 @@ const (
 var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
 
 const (
-	// maxCalls is the number of calls at which a lock or a lane takes no more. A lane that is
-	// nearly full may still get a full lock. Twice this number therefore has to stay below the
-	// number of abandoned calls at which package kv closes a connection.
+	// maxCalls is the number of calls at which a lock or a lane accepts no further calls. A lane
+	// that is just below this limit may still be given a lock that has reached it, so a lane can
+	// have almost twice as many calls. Twice maxCalls therefore has to stay below the number of
+	// abandoned calls at which package kv closes a connection.
 	maxCalls = 2000
 	// baseStallTimeout is how long a busy lane may go without an answer before it counts as
 	// stalled, so that new writes avoid it.
@@ -68,7 +69,8 @@ type lane struct {
 	// It starts at baseStallTimeout, and doubles with each of the next five lanes. On a slow link
 	// all lanes look stalled, and more of them would only slow each other down.
 	stallTimeout time.Duration
-	// group is that of all the lane's current calls. It has no meaning while the lane is idle.
+	// group is the group to which all the lane's current calls belong. It has no meaning while the
+	// lane is idle.
 	group group
 	// calls is the sum of the calls of all locks that have this lane, including calls in doubt. The
 	// lane is idle if calls is 0, and busy otherwise. Ending a connection releases the keys that
@@ -173,8 +175,9 @@ func (n *nodeWrites) choose(w *call) *lane {
 			}
 		}
 	}
-	// A group only gets another lane while more lanes are idle than it is using. So a group that
-	// waits for a dead replica leaves about half of the free lanes to others.
+	// A group only gets another lane while the number of idle lanes exceeds the number of lanes
+	// that the group is already using. So a group that waits for a dead replica leaves about half
+	// of the free lanes to other groups.
 	if spare > 0 {
 		return idle
 	}
@@ -182,8 +185,9 @@ func (n *nodeWrites) choose(w *call) *lane {
 }
 
 // maybeLost reports whether the idle lane l should reconnect before it is used. That is the case if
-// another lane is overdue, and l hasn't been used since that lane became busy. A firewall may have
-// dropped both connections silently, and a needless login costs less than a write in doubt.
+// a request on another lane is overdue, and l hasn't been used since that other lane became busy. A
+// firewall may have dropped both connections silently, and a needless login costs less than a write
+// whose outcome is unknown.
 func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	if l.calls > 0 {
 		return false

@@ -111,9 +111,9 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 // addrs returns the nodes' addresses, and whether they are the external ones. from is the address
 // of the node that sent doc, and before is the client's current map, or nil.
 //
-// The client uses the external addresses if one of its seeds is such an address. It also uses them
-// if its first map has some, and none of the seeds is an internal address. It then keeps using them
-// for later maps, because the seeds may leave the cluster.
+// The client uses the external addresses in two cases: if one of its seeds is an external address,
+// or if its first map has external addresses and none of the seeds is an internal address. Once it
+// uses them, it keeps doing so for later maps, because the seeds may leave the cluster.
 func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, isExternal bool) {
 	isExternal = before != nil && before.isExternal
 	service := "kv"

@@ -58,7 +58,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 }
 
 // explainsBetter reports whether err tells the user more than an earlier error does. A node's
-// answer says more than a failure to dial, and that says more than a timeout.
+// answer says more than a failure to dial, and a failure to dial says more than a timeout.
 func explainsBetter(err, earlier error) bool {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return false
@@ -174,8 +174,8 @@ func (c *Client) setMap(m *Map, raw []byte) {
 	c.newest, c.raw = m, raw
 }
 
-// poll fetches the map periodically, until the client is closed. Errors alone would not reveal
-// every change of the map: a node that is only cut off from the manager goes on accepting writes
+// poll fetches the map periodically, until the client is closed. It wouldn't be enough to fetch the
+// map when a request fails: a node that is only cut off from the manager goes on accepting writes
 // after it was failed over. Such a node also has an outdated map, so each round asks two nodes.
 func (c *Client) poll() error {
 	ticker := time.NewTicker(pollInterval)

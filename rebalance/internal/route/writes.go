@@ -96,8 +96,9 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		// Package kv must not close a lane whose socket is full, because that would release keys in
-		// doubt. Only doubtTimeout may do so.
+		// Package kv must not close a lane's connection just because its socket is full. Closing it
+		// would release the locks on keys whose writes are still unanswered. Such a connection may
+		// only be closed once doubtTimeout has expired.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
@@ -152,7 +153,8 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 		n.release(lock)
 		return
 	}
-	// If this connection is broken, the idle ones may be too, and each would cost another write.
+	// If this connection is broken, the idle connections may be broken too, and another write would
+	// fail on each of them.
 	if conn.Err() != nil {
 		n.closeIdle(0, 0)
 	} else if lock.lane.isSilent(attemptTimeout) {
@@ -181,9 +183,10 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	})
 }
 
-// settle releases the lock of a call that was in doubt. isSilent means that doubtTimeout has
-// expired, in which case settle closes the connection. givesUp reports that it did so, and writes
-// is the number of keys that the lane had in doubt until then.
+// settle releases the lock of a call that was in doubt. The argument isSilent means that
+// doubtTimeout has expired, in which case settle closes the connection. The result givesUp reports
+// that settle has closed it. The result writes is the number of keys that had unanswered writes on
+// the lane until then.
 func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
