@@ -140,9 +140,10 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
 	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
-		// Dropping a name and creating it again usually takes two manifests. If only one manifest
-		// lies in between, it is safer to assume that two independent writers have each created the
-		// name. That counts as a conflict, which keeps the documents of both entries.
+		// Dropping a name and creating it again usually takes two manifests. If the uid of w is
+		// only one higher than the earlier uid, it is safer to assume that two independent writers
+		// have each created the name. That counts as a conflict, which keeps the documents of both
+		// entries.
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {

@@ -92,8 +92,8 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// A batch that is smaller than this isn't timed. It counts as nearly done from the start, so
-	// its duration would say nothing about the speed of its swaps.
+	// A batch with fewer than swapBatch swaps isn't timed. It counts as nearly done from the start,
+	// so its duration would say nothing about the speed of its swaps.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}
