@@ -44,6 +44,10 @@ func (r *rewound) supersede() {
 	r.Cluster = clustertest.Open(r.T, config)
 }
 
+func (r *rewound) adoptWithoutN2(bucket string) {
+	require.NoError(r.T, r.Cluster.Adopt(r.Ctx, bucket, rebalance.AdoptWithout("n2")))
+}
+
 func (r *rewound) documents() uint64 {
 	_, err := r.Cluster.FlushBucket(r.Ctx, "orders") // without consent, it only counts
 	var refusal *rebalance.DocumentsLostError
@@ -53,13 +57,9 @@ func (r *rewound) documents() uint64 {
 }
 
 func TestAMissedFlushIsCompletedIfTheStoreIsCurrent(t *testing.T) {
-	adopt := func(r *rewound, bucket string) {
-		require.NoError(r.T, r.Cluster.Adopt(r.Ctx, bucket, rebalance.AdoptWithout("n2")))
-	}
 	for name, doubt := range map[string]func(*rewound){
-		"another bucket is adopted":     func(r *rewound) { adopt(r, "other") },
-		"the flushed bucket is adopted": func(r *rewound) { adopt(r, "orders") },
-		"the manager supersedes":        (*rewound).supersede,
+		"another bucket is adopted": func(r *rewound) { r.adoptWithoutN2("other") },
+		"the manager supersedes":    (*rewound).supersede,
 	} {
 		t.Run(name, func(t *testing.T) {
 			onRoutes(t, false, func(t *testing.T, r *rewound) {
@@ -72,6 +72,21 @@ func TestAMissedFlushIsCompletedIfTheStoreIsCurrent(t *testing.T) {
 			}, currentStore)
 		})
 	}
+}
+
+// The other nodes' maps can't prove that the store is current: those nodes may have missed the
+// completion of the flush, and unrelated writes can raise an older store's revision above theirs.
+func TestTheAdoptionOfTheFlushedBucketErasesNothing(t *testing.T) {
+	onRoutes(t, false, func(t *testing.T, r *rewound) {
+		r.missFlush()
+		log := r.recordLog()
+		r.restartManager()
+		r.adoptWithoutN2("orders")
+		r.cutOff("n2", false)
+		actortest.Elapse(time.Minute)
+		assert.Equal(t, 1, log.count("erasure_not_resumed"))
+		assert.Zero(t, log.count("documents_erased"))
+	}, currentStore)
 }
 
 func TestAMissedFlushThatWasCompletedSinceIsNotRepeated(t *testing.T) {

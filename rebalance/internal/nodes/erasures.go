@@ -115,7 +115,7 @@ func logResumed(log *slog.Logger, erasure store.Erasure) {
 // newer than the store's. In any other case the pending erasure is cancelled, and no documents are
 // deleted.
 
-// errErasureInDoubt keeps an erasure pending until [Staleness.CheckErasures] has succeeded.
+// errErasureInDoubt keeps an erasure pending until [Staleness.checkErasures] has succeeded.
 var errErasureInDoubt = errors.New("the bucket's other nodes have not yet confirmed that the store is current")
 
 // mayErase returns an error if a node's copies of a bucket must not be erased now.
@@ -144,10 +144,20 @@ func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// CheckErasures drops a bucket's erasures unless the witnesses show that they are still due. The
-// nodes in the argument named without are not asked. If another witness doesn't answer, it fails
-// and drops nothing.
-func (s *Staleness) CheckErasures(ctx context.Context, bucket string, without []string) error {
+// CancelErasures drops the pending erasures of a bucket that is being adopted. Its witnesses can't
+// be trusted then: they may have missed the latest map, and writes to an older store can raise its
+// revision above that of their maps.
+func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
+	if err := s.eraser.Forget(ctx, bucket); err != nil {
+		return err
+	}
+	s.doubted.Delete(bucket)
+	return nil
+}
+
+// checkErasures drops a bucket's erasures unless the witnesses show that they are still due. If a
+// witness doesn't answer, it fails and drops nothing.
+func (s *Staleness) checkErasures(ctx context.Context, bucket string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil {
 		return err
@@ -156,7 +166,7 @@ func (s *Staleness) CheckErasures(ctx context.Context, bucket string, without []
 		s.doubted.Delete(bucket)
 		return nil
 	}
-	areDue, err := s.confirmedBy(ctx, bucket, lists.Exclude(witnesses, without...))
+	areDue, err := s.confirmedBy(ctx, bucket, witnesses)
 	if err == nil && !areDue {
 		err = s.eraser.Forget(ctx, bucket)
 	}

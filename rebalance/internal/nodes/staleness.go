@@ -55,7 +55,7 @@ type Staleness struct {
 	// The field opened is a set of [bucketOn] keys. A key means that the bucket was created on the
 	// node only to inspect its copies, and that the inspection was interrupted.
 	opened sync.Map
-	// doubted has the names of the buckets whose erasures wait for [Staleness.CheckErasures].
+	// doubted has the names of the buckets whose erasures wait for [Staleness.checkErasures].
 	doubted sync.Map
 }
 
@@ -143,7 +143,7 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	}
 	staleness.judge(stored, ask, answers, before)
 	if _, isDoubted := s.doubted.Load(bucket); isDoubted && staleness.hold == nil {
-		if err := s.CheckErasures(ctx, bucket, nil); err != nil {
+		if err := s.checkErasures(ctx, bucket); err != nil {
 			return err
 		}
 	}

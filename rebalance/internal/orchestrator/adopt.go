@@ -104,7 +104,7 @@ func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error 
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
 	}
-	if err := a.Staleness.CheckErasures(ctx, a.bucket, a.without); err != nil {
+	if err := a.Staleness.CancelErasures(ctx, a.bucket); err != nil {
 		return err
 	}
 	if err := a.doubtRecordsOf(ctx, doc); err != nil {
