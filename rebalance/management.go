@@ -35,9 +35,10 @@ type clientPort struct {
 	control   *orchestrator.Control
 }
 
-// open starts to serve the management port. It returns a nil server if the port is disabled. It
-// also does so if the nodes use TLS but the port has no certificate, unless an address to listen on
-// was configured.
+// open starts to serve the management port. It returns a nil server and no error in two cases. One
+// is that the port is disabled. The other is that the nodes use TLS, but there is no certificate
+// for the port. If the user has configured an address to listen on, a missing certificate is an
+// error instead.
 func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	m := p.config.Management
 	if m.Disabled {
@@ -240,10 +241,12 @@ func (p *clientPort) Change(ctx context.Context, bucket string, by mgmt.Author, 
 	return p.control.ChangeCollections(ctx, bucket, by == mgmt.Application, edit)
 }
 
-// MayChange implements [mgmt.Collections]. To find out whether a user may change the manifest, it
-// has a node check whether that user may set the node's current manifest again, which changes
-// nothing. For a request from an application, it is enough that the user has a role that allows the
-// change.
+// MayChange implements [mgmt.Collections]. It returns nil if the user may change the bucket's
+// manifest of collections.
+//
+// For an ordinary request from an application, it is enough that the user has a role that allows
+// the change. Otherwise a node decides: MayChange checks whether the node lets this user set the
+// manifest that the node already has, which changes nothing.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string, by mgmt.Author) error {
 	if by == mgmt.Application && p.users.MayChangeCollections(user, password, bucket) {
 		return nil

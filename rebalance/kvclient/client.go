@@ -77,14 +77,15 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 // connection, or waits. Reads and writes to other keys don't wait. Nor does a write that goes to
 // another node because the vbucket has a new active.
 //
-// There are two exceptions, in which a write in doubt can overwrite a later write, unless it has a
-// CAS:
+// The client can't ensure the order in the following two cases. A write in doubt can then overwrite
+// a later write, unless the write in doubt has a CAS.
 //
-//   - Its connection has ended, but the node executes the write all the same. The client itself
-//     only gives up a connection with writes in doubt after a minute of silence. It then logs
-//     kv_connection_given_up with the number of those writes.
-//   - The vbucket moves to the write's node after the later write was executed elsewhere, while the
-//     write in doubt is still on its way.
+//   - The connection of the write in doubt has ended, but the node executes the write all the same.
+//     The client itself only gives up a connection with writes in doubt after a minute of silence.
+//     It then logs kv_connection_given_up with the number of those writes.
+//   - The write in doubt is still on its way to one node when another node, the new active,
+//     executes the later write. The vbucket then moves back to the first node before the write in
+//     doubt arrives there.
 //
 // When the client gives up a connection, it makes the kernel discard the data that has not been
 // delivered yet. If [Options].Dial returns wrapped connections, they need a method SetLinger or
@@ -92,14 +93,14 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 //
 // # Other clients
 //
-// That order only holds within one Client, because other clients don't know which of its writes are
-// in doubt. If the node executes such a write late, it overwrites what other clients have written
-// meanwhile. That is possible for as long as the network, a frozen node or a takeover holds the
-// write up.
+// Writes are only ordered within one Client, because other clients don't know which of its writes
+// are in doubt. If the node executes such a write late, it overwrites what other clients have
+// written meanwhile. That is possible for as long as the network, a frozen node or a takeover holds
+// the write up.
 //
-// A durable write that waits for a dead replica can't do that harm. The node refuses other writes
-// to its key until the write is committed or aborted, within 30 s by default, and the client sends
-// nothing behind it on the same connection.
+// A durable write that waits for a dead replica can't overwrite other clients' writes. The node
+// refuses other writes to its key until the write is committed or aborted, within 30 s by default.
+// And no write is stuck behind it, because the client sends nothing else on that connection.
 //
 // There is one exception. If the bucket gets a minimum durability, its plain writes become durable
 // writes, but the client only learns of that with the next map. The writes that it has pipelined
@@ -111,9 +112,10 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 // client opens at most 100 connections to a node, and closes all but four of them when they have
 // been idle for a minute.
 //
-// A dead replica must not tie up all those connections. So the writes that need the same replicas
-// get at most half of the connections that other writes aren't using. Any further writes for those
-// replicas wait in a queue.
+// A durable write that waits for a dead replica keeps its connection busy, and such writes must not
+// tie up all connections. So the writes that need the same replicas get at most half of the
+// connections that other writes aren't using. Any further writes for those replicas wait in a
+// queue.
 type Client route.Client
 
 // UnansweredError means that a write was sent but not answered. The write may have been executed,
@@ -192,20 +194,22 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	})
 }
 
-// Do lets you send a request of your own. It calls the function request with a connection to the
-// node that has the active copy for key, and with the key's vbucket. It never repeats a request
-// that may have been executed. If such a request gets no answer, Do fails with an
-// *[UnansweredError], as Set and Delete do.
+// Do lets you send a request of your own. It calls your function with a connection to the node that
+// has the active copy for key, and with the key's vbucket. It never repeats a request that may have
+// been executed. If such a request gets no answer, Do fails with an *[UnansweredError], as Set and
+// Delete do.
 //
-// Do counts as a write to the argument key, so the order of writes that [Client] describes applies
-// to it. That is also true if the function request negotiates collections, and sends the key with a
-// collection's prefix. Other calls of Do may share the connection, so any features that the
-// function negotiates apply to them too.
+// The client treats each call of Do as a write to the given key, and orders it with other writes as
+// [Client] describes. That is also true if your function negotiates collections, and sends the key
+// with a collection's prefix.
 //
-// While the function is running, [Client.SetDurably] and [Client.Batch] wait before they write the
-// same key. They wait until the function has returned, or has left its connection unused for a
-// quarter of a second. The function may call these methods itself: if it passes on the context that
-// it was given, they don't wait for it.
+// Other calls of Do may share the connection, so any features that your function negotiates apply
+// to them too.
+//
+// While your function is running, calls of [Client.SetDurably] and [Client.Batch] wait before they
+// write the same key. They wait until your function has returned, or has left its connection unused
+// for a quarter of a second. Your function may call those two methods itself. If it passes them the
+// context that it was given, they don't wait for it.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	if request == nil {
 		return errors.New("kvclient: the request is nil")
@@ -221,19 +225,21 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 	return err
 }
 
-// Batch sends requests of the same command, each to the active node of its key, and returns the
-// answers in the same order. This is much cheaper than sending them one by one, but nothing is
-// retried: an answer may be NOT_MY_VBUCKET, or SYNC_WRITE_IN_PROGRESS if another client is writing
-// the key durably, and a missing answer is nil. Batch sets the VBucket field of each request. If it
-// returns an error, nothing was sent.
+// Batch sends several requests, which must all have the same opcode, and returns the answers in the
+// same order. It sends each request to the node that is active for its key, and sets the request's
+// VBucket field. If Batch returns an error, nothing was sent.
+//
+// This is much cheaper than sending the requests one by one, but nothing is retried, so check each
+// answer. It may be NOT_MY_VBUCKET, or SYNC_WRITE_IN_PROGRESS if another client is writing the key
+// durably. It is nil if the request got no answer.
 //
 // Only requests for the same key are sure to be executed in order. If an earlier write to a key is
 // still in doubt, as [Client] describes, the requests for that key wait, but they don't hold up the
 // other requests.
 //
-// Durable writes are not pipelined. They are sent one after another, on several connections in
-// parallel for different vbuckets. If a durable write gets no answer, the writes that would have
-// followed it on its connection are not sent.
+// Durable writes are not pipelined: a connection only carries one at a time. Writes to different
+// vbuckets may use several connections in parallel. If a durable write gets no answer, the writes
+// that would have followed it on its connection are not sent.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {

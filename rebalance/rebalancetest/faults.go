@@ -75,10 +75,12 @@ func (m *machine) isAgentDown() bool {
 }
 
 // Partition cuts a group of machines off from all others, until [Kit.Heal]. Each argument is a
-// node's name or [Manager]. The machines in the group can still reach each other. A machine that
-// was in the group of an earlier call leaves that group. The kit's clients can only reach the
-// machines that are in no group. Packets are dropped silently: connections stall, and attempts to
+// node's name or [Manager]. Packets are dropped silently: connections stall, and attempts to
 // connect hang.
+//
+// The named machines can still reach each other, but the kit's clients can't reach them. Each call
+// makes a separate group. If an earlier call has named one of the machines, that machine leaves the
+// earlier group and joins the new one.
 func (k *Kit) Partition(names ...string) {
 	k.t.Helper()
 	if len(names) == 0 {

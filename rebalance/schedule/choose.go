@@ -124,7 +124,9 @@ func (s *Schedule) canStart(g *group) bool {
 	return s.mayMove(g.from) && s.mayMove(g.to)
 }
 
-// mayMove reports whether a node may be the old or new active of one more move.
+// mayMove reports whether the limits let one more move start that has the given node as its old or
+// new active. They don't if the node has reached MovesPerNode, is being compacted, or must be
+// compacted first.
 func (s *Schedule) mayMove(number int) bool {
 	n := &s.nodes[number]
 	return n.moves < s.limits.MovesPerNode && !n.compacting && (s.limits.MovesPerCompaction <= 0 || n.countdown > 0)
@@ -160,21 +162,25 @@ func (s *Schedule) start(index int) Move {
 	return move
 }
 
-// candidate is a group with its score, most important component first; larger is better.
+// candidate is a [group] of moves together with its score, which decides how soon the group's next
+// move starts. The fields up to vb are the components of the score, in order of importance. A
+// larger value starts sooner.
 type candidate struct {
-	// bottleneck is the number of moves that are waiting for the busiest of this
-	// group's backfill nodes.
+	// bottleneck favours the moves of the node that has the most work left. It is the largest number
+	// of waiting moves at any node that takes part in this move's backfill.
 	bottleneck int
-	// connections is the negated number of backfills in flight on the move's connections, which
-	// favours less busy connections.
+	// connections favours moves whose connections are less busy. It counts the backfills in flight
+	// between the move's old active and the nodes that get new copies, and is the negative of that
+	// count.
 	connections int
 	// spread favours moves that change the active, and among these, moves to nodes that are
 	// currently receiving few actives.
 	spread int
-	// idle is the negated number of backfills in flight on the move's nodes, which favours less
-	// busy nodes.
+	// idle favours moves whose nodes are less busy. It adds up the backfills in flight on those
+	// nodes, and is the negative of that sum.
 	idle int
-	// compaction favours completing a group of moves between two compactions.
+	// compaction favours changes of actives between nodes that have few such changes left before
+	// their next compaction is due.
 	compaction int
 	// vb breaks ties.
 	vb    int

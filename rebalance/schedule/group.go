@@ -12,12 +12,15 @@ type group struct {
 	vbuckets []int
 	// moves holds the move for each element of vbuckets, in the same order.
 	moves []Move
-	// from and to are the old and the new active.
+	// backfill lists, without duplicates, the nodes that take part in the backfill of such a move:
+	// the old active, the new active, and every new replica that had no copy. The old active comes
+	// first.
 	from, to int
 	// backfill has the nodes that take part in the backfill, each once: from, to, and every new
 	// replica that had no copy.
 	backfill []int
-	// links are the connections from the old active to every member that had no copy.
+	// links has an index into Schedule.links for each connection that the backfill uses. There is one
+	// from the old active to each node that gets a new copy.
 	links []int
 	// seen is the last round in which the group was scored.
 	seen int
@@ -26,7 +29,8 @@ type group struct {
 // changesActive reports whether the active changes.
 func (g *group) changesActive() bool { return g.from != g.to }
 
-// ends are the old and the new active; just one if they are the same.
+// ends returns the nodes at the two ends of the group's moves: the old and the new active. It
+// returns only one node if the active doesn't change.
 func (g *group) ends() []int {
 	if g.changesActive() {
 		return []int{g.from, g.to}
@@ -79,29 +83,32 @@ func (s *Schedule) plan(moves []Move) {
 	}
 }
 
-// partner holds those of a node's groups that all need the same second node. Most nodes are at
-// their limit most of the time, so a single check of the second node usually rules out all of these
-// groups.
+// partner is an entry in a node's index of waiting moves. It lists the groups of moves whose
+// backfills need both that node and one particular other node. Most nodes are at their limit of
+// backfills most of the time, so a single check of the other node usually rules out the whole list.
 type partner struct {
-	// number is the other node, or the constant nobody.
+	// number identifies the other node that these groups need. It is the constant nobody for groups
+	// whose backfill needs only one node.
 	number int32
 	groups []member
 }
 
-// member is a group's entry in the list of one of its nodes. It stores the most frequently needed
-// data inline, for memory locality.
+// member refers to a [group] of moves from the list in a [partner]. It repeats some of the group's
+// nodes, so that most blocked groups can be skipped without loading the group from memory.
 type member struct {
 	group int32
-	// others are the group's remaining backfill nodes, padded with the constant nobody. Three slots
-	// are enough for chains of up to four members.
+	// others are the nodes that the group's backfill needs apart from the two that the [partner]
+	// entry stands for. Unused elements are the constant nobody. Three elements are enough for chains
+	// of up to four members.
 	others [3]int32
 }
 
 const nobody = -1
 
-// introduce registers the group at index with each of its backfill nodes. For the new active and
-// the replicas, the partner is the old active. For the old active, the partner is one of the other
-// backfill nodes.
+// introduce adds the group s.groups[index] to the index of each node that takes part in its
+// backfill. Each node files the group under one of the other nodes: see [partner]. The new active
+// and the new replicas file it under the old active. The old active files it under the next node in
+// g.backfill, if there is one.
 func (s *Schedule) introduce(index int) {
 	g := &s.groups[index]
 	for i, number := range g.backfill {
@@ -139,7 +146,8 @@ func (s *Schedule) partner(number, other int) *partner {
 type groupKey struct {
 	from, to int
 	added    [4]int32
-	// more has new replicas beyond the fourth; chains of up to five members have none.
+	// more lists, as text, the nodes with new copies that don't fit into the array added. It is empty
+	// unless a move builds more than four copies.
 	more string
 }
 

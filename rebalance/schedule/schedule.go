@@ -23,16 +23,16 @@ type Move struct {
 type Limits struct {
 	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4.
 	//
-	// If it is 0, a rebalance runs up to 32 backfills at a time if the vbuckets turn out to be
-	// nearly empty. It runs up to 6 for each node if the moves only reorder chains, and so copy no
-	// data.
+	// If it is 0, a rebalance of package rebalance may exceed that default in two cases. If the
+	// vbuckets turn out to be nearly empty, it runs up to 32 backfills at a time. If the moves only
+	// reorder chains, and so copy no data, it runs up to 6 of them on each node.
 	BackfillsPerNode int
-	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0
-	// means 64.
+	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0 means
+	// 64.
 	//
-	// If it is 0, a rebalance allows 512 such moves, because most of them are only waiting for
-	// disks. If BackfillsPerNode is 0 too, a rebalance that rebuilds the replicas of nearly empty
-	// vbuckets handles up to 512 of them per node together.
+	// If it is 0, a rebalance of package rebalance raises the limit to 512, because most moves in
+	// flight are only waiting for disks. If BackfillsPerNode is 0 too, such a rebalance rebuilds the
+	// replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have
@@ -40,9 +40,11 @@ type Limits struct {
 	MovesPerCompaction int
 }
 
-// The defaults of [Limits]. compactionGroup takes the place of MovesPerCompaction if that is 0. No
-// node is compacted then, but the countdown to the next compaction still influences the order of
-// the moves.
+// These are the defaults of [Limits].
+//
+// If MovesPerCompaction is 0, no node is compacted. But a move's score depends on how many moves
+// its nodes have left before their next compaction, so the nodes still count down. They then start
+// from compactionGroup.
 const (
 	defaultBackfills = 4
 	defaultMoves     = 64
@@ -96,24 +98,31 @@ type Schedule struct {
 	round int
 }
 
-// node is the state of a node.
+// node holds the schedule's counters for one node, and its index of the waiting moves that need the
+// node.
 type node struct {
-	// waiting is the number of waiting moves that have this node as a backfill node.
+	// waiting is the number of moves that haven't started yet, and whose backfill will involve this
+	// node.
 	waiting int
 	// backfills and moves count the node's backfills and moves in flight. towards counts the moves
 	// in flight that make the node an active, including those of lost vbuckets.
 	backfills, moves, towards int
-	// handovers is the number of waiting moves that give this node an active or take one away.
+	// handovers counts the moves that haven't started yet, and that move a vbucket's active to or
+	// from this node.
 	handovers int
-	// countdown is the number of handovers that may start before the next compaction.
+	// countdown is how many more moves of an active to or from this node may start before the node
+	// has to be compacted.
 	countdown  int
 	compacting bool
-	// initial and remaining count the node's moves, as old and as new active, for the progress.
+	// initial is the number of planned moves that have this node as their old or new active, and
+	// remaining is how many of those haven't finished. A move counts twice if the node is both.
+	// [Schedule.Progress] uses these numbers.
 	initial, remaining int
-	// partners has the groups that use this node for a backfill, grouped by one other node that
-	// they need.
+	// partners lists the groups of waiting moves whose backfill involves this node. Each group is
+	// filed under one of the other nodes that its backfill needs: see [partner].
 	partners []partner
-	// places maps another node's number to its index in partners. It is only used during planning.
+	// places finds an entry of the slice partners: it maps the number of that entry's node to the
+	// entry's index. It is only used while [New] builds the schedule.
 	places map[int]int
 	fresh  bool
 }
@@ -238,7 +247,8 @@ func (s *Schedule) free(number int) {
 	}
 }
 
-// freeAll makes the next round look at all nodes.
+// freeAll makes the next call of [Schedule.Next] reconsider the waiting moves of all nodes, and not
+// just of those that have got spare capacity since the last call.
 func (s *Schedule) freeAll() {
 	for number := range s.nodes {
 		s.free(number)

@@ -83,8 +83,9 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if found, err := s.List(ctx, ""); err != nil || len(found) > 0 {
 		return cmp.Or(err, ErrNotEmpty)
 	}
-	// The schema is written last. So an interrupted restore leaves a store that is not empty but
-	// has no schema: it can neither be used nor restored into.
+	// The key with the schema version is written last. So an interrupted restore leaves a store that
+	// has entries, but no schema version. Such a store can't be opened, and Restore refuses it too
+	// until [RemoveUnfinished] has emptied it.
 	from := NewMemory()
 	defer func() { _ = from.Close() }() // it is in memory
 	for _, entry := range entries {

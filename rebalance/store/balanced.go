@@ -17,12 +17,13 @@ import (
 
 const (
 	balancedPrefix = "balanced/"
-	// maxBalancedMaps is how many maps are kept: the target of a stopped rebalance, the map before
-	// it, and one from before a failover.
+	// maxBalancedMaps is how many past maps are kept for each bucket. Three are enough for the target
+	// of a stopped rebalance, the map from before that rebalance, and a map from before a failover.
 	maxBalancedMaps = 3
 )
 
-// balancedDocument is the stored form. Chains refer to nodes by their index in the map's Members.
+// balancedDocument is the stored form of a bucket's past balanced maps. In each map, the chains
+// refer to nodes by their index in that map's field Members.
 type balancedDocument struct {
 	Schema int              `json:"schema"`
 	UUID   string           `json:"uuid"`
@@ -98,7 +99,8 @@ func encodeBalanced(uuid string, past []vbmap.Past) balancedDocument {
 	return doc
 }
 
-// decodeBalanced decodes the kept maps. Those of an earlier bucket of the same name are ignored.
+// decodeBalanced converts doc to the past maps that [Buckets.KeepBalanced] has saved. It returns
+// none if doc has a different UUID, because doc then belongs to an earlier bucket of the same name.
 func decodeBalanced(key, uuid string, doc balancedDocument) ([]vbmap.Past, error) {
 	if doc.Schema != SchemaVersion {
 		return nil, &SchemaError{Key: key, Found: doc.Schema}

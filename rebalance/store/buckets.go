@@ -11,18 +11,21 @@ import (
 )
 
 const (
-	// schemaKey has the schema version of the whole store. In an older copy of the store it may be
-	// lower, but it is still right for the records in that copy. If a bucket is then adopted whose
-	// settings need a higher version, the adoption raises it.
+	// schemaKey has the schema version of the whole store. If the store is replaced with an older
+	// copy of itself, the version may go down, but it is still right for the records in that copy.
+	// The manager may then adopt a bucket, that is, take its map and settings from the nodes. If
+	// those settings need a higher version, the adoption raises it.
 	schemaKey = "schema"
-	// epochKey has the last epoch that was allocated. In an older copy of the store it may be below
-	// the epochs that the agents have seen, so a restore and an adoption raise it: see
+	// epochKey has the last epoch that was allocated. If the store is replaced with an older copy of
+	// itself, this number may be below the epochs that the agents have seen. So both [Restore] and
+	// [Buckets.Renew], which the manager calls when it adopts a bucket from the nodes, raise it: see
 	// [firstEpoch].
 	epochKey     = "epoch"
 	bucketPrefix = "buckets/"
-	// fillingKey exists while the configured buckets are being created. If an older copy of the
-	// store still has it, no harm is done: the manager only adds those configured nodes and buckets
-	// that are missing.
+	// fillingKey exists while a new store is being filled with the nodes and buckets from the
+	// configuration: see [SetFilling]. The key may reappear if the store is replaced with an older
+	// copy of itself. That does no harm, because the manager only adds the configured nodes and
+	// buckets that are missing.
 	fillingKey = "filling"
 )
 

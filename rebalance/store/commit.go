@@ -88,8 +88,9 @@ const (
 	// of a document. The pause is about ten times the CPU time of a write, so that commits use at
 	// most a tenth of a processor. For a typical bucket, it is 1 ms.
 	pausePerVBucket = time.Microsecond
-	// maxSharedPause caps the pause between writes for a shared store, because clients of a vbucket
-	// wait for its commit.
+	// maxSharedPause caps the pause between two writes to a store that several managers share. The
+	// pause delays the commit of a vbucket's new chain, and the clients of that vbucket have to wait
+	// for the commit.
 	maxSharedPause = 100 * time.Millisecond
 )
 
@@ -104,7 +105,8 @@ func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 	return rest
 }
 
-// awaitNextWrite waits until the next write may begin, or until another writer has dealt with c.
+// awaitNextWrite waits for the end of the pause after the previous write. It returns early if ctx
+// ends, or if the commit c is done because the previous write has already included it.
 func (q *commitQueue) awaitNextWrite(ctx context.Context, c *commit) {
 	pause := time.Until(q.nextWrite)
 	if pause <= 0 {
@@ -156,8 +158,10 @@ func (b *Buckets) takeAll(queue *commitQueue) []*commit {
 	return batch
 }
 
-// writeBatch commits batch, using the current writer's ctx. If ctx ends first, the batch is
-// requeued, because the other callers have their own contexts.
+// writeBatch stores all commits in batch with a single write. ctx is the context of the one caller
+// that writes on behalf of all. If the write fails because ctx has ended, the other callers may
+// still be waiting. So the commits are then put back in the queue, for one of those callers to
+// write.
 func (b *Buckets) writeBatch(ctx context.Context, bucket string, queue *commitQueue, batch []*commit) {
 	began := time.Now()
 	doc, err := b.update(ctx, bucket, func(doc *BucketDoc) error {

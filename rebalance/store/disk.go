@@ -141,9 +141,10 @@ func (s *diskStore) write(ctx context.Context, w *diskWrite) (uint64, error) {
 	}
 }
 
-// A commit has at most maxBatchWrites writes, so that a steady stream of writes can't delay
-// answers. Unless it is a single write, it has at most maxBatchBytes bytes, because etcd accepts
-// only 1.5 MiB.
+// These constants limit how many writes are committed together. Without maxBatchWrites, a steady
+// stream of writes could keep extending a batch, and so delay the answers to its first writes.
+// maxBatchBytes keeps a commit below etcd's limit of 1.5 MiB for a request. A single write that is
+// larger than maxBatchBytes is committed on its own.
 const (
 	maxBatchWrites = 64
 	maxBatchBytes  = 1 << 20

@@ -18,11 +18,12 @@ const SchemaVersion = 1
 // BucketDoc is the stored document of a bucket: its map, its nodes and its collections. The
 // bucket's earlier maps are stored separately.
 //
-// If the document comes from an older copy of the store, applying its map could give vbuckets a
-// second active. So the manager changes no bucket until it has compared the document with the
-// nodes. If the nodes have a newer map, the bucket has to be adopted, which replaces the document.
-// Two fields need no adoption: the manager keeps Clients up to date anyway, and it merges
-// Collections with the nodes' manifests.
+// If the store has been replaced with an older copy of itself, the document may have an outdated
+// map, and applying that map could give vbuckets a second active. So the manager changes no bucket
+// until it has compared the document with the nodes. If the nodes have a newer map, the bucket has
+// to be adopted, which means that the document is rebuilt from the nodes' map. The fields Clients
+// and Collections are corrected even without an adoption: the manager keeps Clients up to date
+// anyway, and it merges Collections with the nodes' manifests.
 //
 // If a bucket was deleted after the older copy was made, the manager creates it again, and reports
 // that it has lost all documents. If a bucket was created after the copy was made, the manager
@@ -276,10 +277,13 @@ func namedMap(chains [][]int, nodes []string) (vbmap.Map, error) {
 	return m, nil
 }
 
-// documentCache caches the buckets' documents as last read or written. A rebalance needs the
-// document for every move, and decoding a large one takes longer than a small move. The cache only
-// saves the decoding: the store is always read first, and a cached document with another revision
-// is not used. The zero value is ready.
+// documentCache keeps each bucket's [BucketDoc] in decoded form, as it was last read or written. A
+// rebalance needs that document for every move, and decoding a large document can take longer than
+// moving a small vbucket.
+//
+// The cache saves only the decoding, not the read. Callers always read the store first, and the
+// cached document is only used if it has the revision that they have read. The zero value is an
+// empty cache.
 type documentCache struct {
 	mu    sync.Mutex
 	byKey map[string]BucketDoc

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// A bucket that is flushed or deleted may have copies on nodes that are down. The pending deletions
-// are recorded first, so that the documents don't come back if the manager dies or a node returns.
+// When a bucket is flushed or deleted, some of its copies may be on nodes that are down. So the
+// manager first records which nodes have to delete their copies. Without that record, the documents
+// could come back if the manager dies half-way, or when such a node returns.
 
 const (
 	erasuresKey = "erasures"
@@ -20,16 +21,17 @@ const (
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
-// An erasure from an older copy of the store is dangerous: the nodes may have carried it out long
-// ago, and have new documents by now. So [Restore] drops all erasures. If the manager adopts a
-// bucket, or finds it in [Buckets.Copied] at the start, it drops the bucket's erasures unless the
-// nodes' maps show that the store is current. The price is that a node which has really missed the
-// erasure keeps its documents, so the manager logs every erasure that is dropped.
+// An erasure is dangerous if the store has been replaced with an older copy of itself. The nodes
+// may have carried it out long ago, and repeating it would delete the documents that were written
+// since. So [Restore] drops all erasures. The manager also drops a bucket's erasures when it adopts
+// the bucket from the nodes, or finds it in [Buckets.Copied] at startup, unless the nodes' maps
+// show that the store is up to date. The price is that a node which has really missed an erasure
+// keeps its documents, so the manager logs every erasure that is dropped.
 //
-// If the older store is a plain copy rather than a restored one, the manager notices that the nodes
-// have a newer map, and doesn't carry out the erasure. But engines lose their map when they
-// restart. If all of them have restarted, nothing shows that the erasure is over, and it is
-// repeated.
+// An older store that was put in place without Restore, for example by copying its file, has no
+// mark that shows its age. The manager then relies on noticing that the nodes have a newer map, in
+// which case it doesn't carry out the erasure. But engines lose their map when they restart. If all
+// of them have restarted, nothing shows that the erasure is over, and it is repeated.
 type Erasure struct {
 	Bucket string `json:"bucket"`
 	// UUID is the bucket's UUID.
@@ -69,9 +71,9 @@ func (b *Buckets) erasures(ctx context.Context) (doc erasuresDocument, revision 
 	return doc, revision, err
 }
 
-// ChangeErasures calls edit with the list of incomplete erasures, and stores the list that edit
-// returns. It first drops the erasures that have no nodes left, and it returns the list as stored.
-// If the list is changed concurrently, edit is called again with the new list.
+// ChangeErasures calls edit with the list of incomplete erasures. It takes the list that edit
+// returns, removes the erasures whose Nodes field is empty, and stores and returns the result. If
+// the stored list is changed concurrently, edit is called again with the new list.
 func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
 	for {
 		doc, revision, err := b.erasures(ctx)

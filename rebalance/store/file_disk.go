@@ -15,10 +15,13 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// A store's file has two bbolt buckets:
+// A store's file has two bbolt buckets. All numbers in them take 8 bytes.
 //
-//	head       "head": schema version, last revision, sum of the checksums of all entries; 8 bytes each
-//	entries    a key of the store: revision, checksum of key, revision and value; 8 bytes each; then the value
+// The head bucket has a single key, "head". Its value consists of the schema version, the last
+// revision, and the sum of the checksums of all entries.
+//
+// The entries bucket has one record for each key of the store. A record consists of the entry's
+// revision, its checksum, and its value. The checksum covers the key, the revision and the value.
 //
 // bbolt only verifies the first pages of its file. The per-entry checksums show that each entry is
 // intact, and their sum shows that no entry is missing or outdated.
@@ -48,7 +51,8 @@ type fileDisk struct {
 	sum    uint64
 	// failed is the error that prevents all further writes.
 	failed error
-	// stuck means that db has panicked and may hold its own locks.
+	// stuck means that bbolt has panicked, and may never release the mutexes that it held. Any
+	// further use of db could then hang, even closing it.
 	stuck bool
 }
 

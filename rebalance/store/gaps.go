@@ -5,13 +5,15 @@ import (
 	"errors"
 )
 
-// gapsPrefix is the key prefix for records of the changes that copies may be missing. These records
-// are kept outside the bucket's document, because clients need no new map when a record changes.
+// gapsPrefix is the key prefix for each bucket's record of the changes that its copies may be
+// missing. The manager uses these records to report possible data loss. They are kept outside the
+// bucket's document, because clients need no new map when a record changes.
 //
-// If such a record comes from an older copy of the store, the manager corrects it: when it starts
-// on a restored store, and when it adopts the bucket. Two inaccuracies remain. Possible losses that
-// were found after the copy was made are no longer reported. And if an engine has restarted since
-// then, the manager may report a possible loss for that restart.
+// If the store is replaced with an older copy of itself, the records are outdated. The manager
+// corrects them when it starts on a restored store, and when it adopts a bucket from the nodes. Two
+// inaccuracies remain. Possible losses that were found after the older copy was made are no longer
+// reported. And if an engine has restarted since then, the manager may report a possible loss for
+// that restart.
 const gapsPrefix = "gaps/"
 
 // Gaps returns the record that [Buckets.KeepGaps] last stored for a bucket, nil if there is none.

@@ -12,12 +12,16 @@ import (
 // lower revision, so it gets a new, higher generation.
 
 const (
-	// generationKey has the store's generation. An older copy of the store may not know of later
-	// generations. Its next generation is still higher than those, because [nextGeneration] uses
-	// the clock, and because an adoption also takes the generation of the nodes' map into account.
+	// generationKey has the store's generation. If the store is replaced with an older copy of
+	// itself, this number may be lower than generations that were in use meanwhile. The next
+	// generation is still higher than all of those, for two reasons. [nextGeneration] derives it from
+	// the clock. And when the manager adopts a bucket from the nodes, it passes the generation of
+	// their map to [Buckets.Renew].
 	generationKey = "generation"
-	// copiedKey has the result of [Buckets.Copied]. An older copy may list a bucket that has been
-	// confirmed since, which only makes the manager check that bucket again.
+	// copiedKey has the result of [Buckets.Copied]: the buckets that must be compared with the nodes
+	// before they are changed. If the store is replaced with an older copy of itself, the key may
+	// list a bucket that has already passed that check. That is harmless, because the manager just
+	// checks the bucket again.
 	copiedKey = "copied"
 	// firstGeneration is the generation of a store that was never restored.
 	firstGeneration = 1
@@ -46,10 +50,12 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 	return max(found.value, firstGeneration), err
 }
 
-// Copied returns the buckets whose documents may be outdated, because the store has been restored
-// from a backup or renewed, and that have not been confirmed since. It maps each bucket's name to
-// the version that its document had at that time. Before changing such a bucket, check that its
-// nodes have no newer version of the map, and then call [Buckets.Confirm].
+// Copied returns the buckets whose documents may be outdated. [Restore] and [Buckets.Renew] add all
+// buckets to this list, and [Buckets.Confirm] removes one. The result maps each bucket's name to
+// the version that its document had when the bucket was added.
+//
+// Before changing such a bucket, check that its nodes have no newer version of the map, and then
+// call Confirm.
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 	copied, _, err := copiedVersions(ctx, b.store)
 	return copied, err

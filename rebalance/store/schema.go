@@ -10,14 +10,17 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store that is past its first generation. Programs
-	// that only support the first schema version would publish outdated maps from such a store.
+	// renewedFormat is the schema version of a store whose generation has been raised, for example by
+	// a restore: see [Version]. Programs that only support the first schema version would publish
+	// outdated maps from such a store.
 	renewedFormat = 2
-	// erasuresFormat is the schema version of a store that has had an erasure. Older programs would
-	// not carry it out.
+	// erasuresFormat is the schema version of a store that has had an [Erasure], which is a flush or
+	// deletion of a bucket that some nodes still have to carry out. Older programs would never finish
+	// it on those nodes.
 	erasuresFormat = 3
-	// agentsFormat is the schema version of a store whose nodes have had agents. Older programs
-	// would replicate into these nodes too.
+	// agentsFormat is the schema version of a store whose nodes have had agents. An agent runs the
+	// replication into its node. Older programs don't know that, and would run a second replication
+	// into the same node.
 	agentsFormat = 4
 	// autoFailoverFormat is the schema version of a store in which automatic failover has been
 	// enabled. Older programs would only monitor the nodes without failing them over, and would
@@ -35,14 +38,16 @@ const (
 	bucketSettingsFormat = 7
 )
 
-// firstRelease has the oldest release that opens each schema version.
+// firstRelease maps each schema version to the oldest release that can open a store of that
+// version.
 var firstRelease = [...]string{
 	SchemaVersion: "0.1", renewedFormat: "0.2", erasuresFormat: "0.2", agentsFormat: "0.2",
 	autoFailoverFormat: "0.4", bucketKindsFormat: "0.7", bucketSettingsFormat: "0.8",
 }
 
-// isSupported reports whether format is a known schema version. Later versions only add
-// to the first.
+// isSupported reports whether this program can open a store with the given schema version. It
+// supports all versions up to the latest, because each version only adds features to the one
+// before.
 func isSupported(format uint64) bool {
 	return format >= SchemaVersion && format <= bucketSettingsFormat
 }
@@ -54,9 +59,9 @@ func (b *Buckets) Format(ctx context.Context) (uint64, error) {
 	return found.value, err
 }
 
-// OnRollbackEnded sets a function that is called whenever b raises the store's schema version so
-// that an older release, which could open the store before, no longer can. The function gets a
-// warning for the operator. Call OnRollbackEnded before other goroutines use b.
+// OnRollbackEnded sets a function that is called when a downgrade to some older release stops being
+// possible. That happens if b raises the store's schema version beyond what that release can open.
+// The function gets a warning for the operator. Call OnRollbackEnded before other goroutines use b.
 func (b *Buckets) OnRollbackEnded(warn func(warning string)) { b.warn = warn }
 
 // raiseFormat is the only way in which the schema version of an open store changes.

@@ -104,8 +104,8 @@ type Shared interface {
 }
 
 // Replicated is a store that runs on several servers, called voters, and only works while a
-// majority of them is up. The manager uses this interface to protect that majority: a machine gets
-// no permission to stop while a voter on another machine isn't working.
+// majority of them is up. The manager uses this interface to protect that majority. When a machine
+// asks for permission to stop, the manager refuses while a voter on another machine isn't working.
 type Replicated interface {
 	Store
 	// Voters asks each voter whether it works.

@@ -40,8 +40,9 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// The flow only says how many vbuckets reach each node through the hub, so those vbuckets are
-	// assigned in order.
+	// Some vbuckets have flowed through the hub, the vertex anywhere. The flow says how many of them
+	// each node gets, but not which ones. So list each node once for every such vbucket, and hand
+	// these entries out below.
 	var free []int
 	for node, arc := range places {
 		for range f.flowOn(arc) {
@@ -84,10 +85,12 @@ func (p *plan) activeNodes() [][]int {
 	return activeNodes
 }
 
-// demandActives connects the nodes, which are the first vertices of f, to sink, so that each takes
-// its share of actives, rounded down or up. Each server group is held to its share too, because its
-// actives determine the number of replicas in other groups. groups is the number of the first
-// group's vertex.
+// demandActives adds the edges from the nodes to sink. Their capacities give each node its share of
+// the actives, rounded down or up. The nodes must be the first vertices of f.
+//
+// With server groups, the edges pass through one vertex per group, and the argument groups is the
+// first of these vertices. That holds each group to its share of the actives too, which matters
+// because a group's actives determine how many replicas the other groups get.
 func (p *plan) demandActives(f *flow, sink, groups int) {
 	for node, share := range p.activeShare {
 		to := sink
@@ -104,12 +107,15 @@ func (p *plan) demandActives(f *flow, sink, groups int) {
 	}
 }
 
-// nobody is a placeholder for a node that has no copy of the vbucket.
+// nobody is used in place of a node's number. It stands either for no node at all, or, when a cost
+// is computed, for any node that has no copy of the vbucket.
 const nobody = -1
 
-// costOfActive returns the cost of making node the active of vb. If vb is missing a copy, that copy
-// has to be built anyway, and is best built on the future active; otherwise a node that already has
-// a copy would have to take part in the move too.
+// costOfActive returns the cost of making node the active of vb.
+//
+// If vb has too few copies, one has to be built in any case. If the active changes too, the cost
+// favours the node that gets this new copy. Choosing a node that already has a copy would involve
+// one more node in the move.
 func (p *plan) costOfActive(vb, node int) int64 {
 	cost := seatToBuild * int64(p.copiesToBuild(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
 	if node != p.was[vb] || node == nobody {
@@ -130,9 +136,12 @@ func (p *plan) costOfActive(vb, node int) int64 {
 	return cost
 }
 
-// copiesToBuild returns the number of copies of vb to build if node becomes its active: node's own
-// copy if it has none, plus the replicas that are missing or cannot stay. Once replica nodes have
-// been chosen, a replica can only stay on one of node's replica nodes.
+// copiesToBuild returns how many copies of vb have to be built if node becomes its active. It
+// counts the active copy, unless node already has a copy, and each replica that no existing copy
+// can provide.
+//
+// Once the plan has chosen its replica nodes (the nodes to which each node may replicate), an
+// existing copy can only serve as a replica if it is on one of the new active's replica nodes.
 func (p *plan) copiesToBuild(vb, node int) int {
 	built, stay := 1, 0
 	for _, held := range p.held[vb] {

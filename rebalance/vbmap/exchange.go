@@ -2,13 +2,14 @@ package vbmap
 
 import "slices"
 
-// exchanges finds swaps that make a finished plan no worse. In a swap, two nodes trade copies of
-// two different vbuckets that have the same role. The number of copies on each node does not
-// change.
+// exchanges checks and makes swaps in a finished plan, so that only swaps that make the plan no
+// worse are used. In a swap, two nodes trade their copies of two different vbuckets: an active for
+// an active, or a replica for a replica. So the number of copies on each node does not change.
 type exchanges struct {
 	*plan
-	// pairs holds the set of replica nodes for each active node, or is nil if their number is
-	// unlimited. An exchange never adds a replica node.
+	// pairs[a] is the set of nodes that hold replicas of node a's actives. A swap must not add a node
+	// to any of these sets, so that the limit Params.MaxSlaves still holds. pairs is nil if that
+	// limit allows all nodes.
 	pairs []map[int]bool
 }
 

@@ -99,7 +99,8 @@ func (f *flow) prepare() {
 	f.current = make([]int32, f.vertices)
 }
 
-// reducedCost is the cost of an arc beyond the cheapest known path to its end.
+// reducedCost returns how much more it costs to reach the vertex a.to through the arc a than along
+// the cheapest known path. It is 0 for the arcs of a cheapest path.
 func (f *flow) reducedCost(from int32, a *arc) int64 {
 	return a.cost + f.potential[from] - f.potential[a.to]
 }
@@ -141,8 +142,9 @@ func (f *flow) cheapest(source, sink int32) bool {
 	return true
 }
 
-// layer numbers the vertices by their distance from source, in arcs, along cheapest paths. It
-// returns false if none leads to sink.
+// layer sets the level of each vertex to the number of arcs between source and that vertex. It only
+// follows arcs that have spare capacity and lie on a cheapest path. It returns false if sink can't
+// be reached over such arcs.
 func (f *flow) layer(source, sink int32) bool {
 	for v := range f.level {
 		f.level[v] = -1
@@ -165,8 +167,9 @@ func (f *flow) layer(source, sink int32) bool {
 	return false
 }
 
-// push sends flow from v to sink along the layers, up to the limit in most, and returns the amount
-// sent. Arcs that lead to a dead end are not tried again in this layer.
+// push sends flow from v to sink, and returns the amount sent, which doesn't exceed the argument
+// most. It only uses arcs that lead from one level to the next, as numbered by [flow.layer]. An arc
+// that has led to a dead end is skipped until the levels are computed again.
 func (f *flow) push(v, sink, most int32) int32 {
 	if v == sink {
 		return most

@@ -14,9 +14,13 @@ const (
 	gradeSizes         // deviation of nodes from their shares of data
 )
 
-// With server groups, avoiding each of the last few new copies can require two changes of actives,
-// in vbuckets that would otherwise not move. So with groups, a new copy costs slightly less than
-// two changes of actives. Without groups, it costs more than all changes of actives together.
+// These are the relative costs of building a copy and of changing a vbucket's active (a handover).
+//
+// The first pair applies if server groups or Params.MaxSlaves restrict where copies may go.
+// Avoiding the last few new copies can then take two handovers each, in vbuckets that would
+// otherwise not move. That isn't worthwhile, so a new copy costs slightly less than two handovers.
+//
+// The second pair applies otherwise. It makes one new copy cost more than all handovers together.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1
@@ -40,9 +44,12 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// visibleGrade is like grade, but measures balance as a user would from the replica counts: as the
-// largest difference between two nodes of a group, relative to their shares. A difference of 1
-// counts as even, so that plans that give the remainder to different nodes can be compared.
+// visibleGrade is like [plan.grade], but measures the balance of replicas as a user would see it.
+// It subtracts each node's share from its number of replicas, and takes the largest difference
+// between two nodes of the same server group.
+//
+// A difference of 1 is graded like none. If the replicas don't divide evenly, some nodes must get
+// one more, and it shouldn't matter which nodes a plan picks for that.
 func (p *plan) visibleGrade() grade {
 	g := p.grade()
 	beyond := make([]int, len(p.nodes))
@@ -97,8 +104,9 @@ func (p *plan) loads() []int {
 	return loads
 }
 
-// excess returns how far load, a number of replicas, is from node's share, which may be rounded
-// down or up.
+// excess returns by how many replicas node would miss its share, in either direction, if it had
+// load replicas. If the share isn't a whole number, both rounding it down and rounding it up count
+// as meeting it.
 func (p *plan) excess(node, load int) int {
 	most := p.share[node] + 1
 	if p.exact[node] {
@@ -117,9 +125,10 @@ func (p *plan) imbalance() int {
 	return sum
 }
 
-// evenEnough reports whether the plan is so well balanced that improving it isn't worth moving
-// data. Where groups prevent the nodes from having equal numbers of replicas, small deviations are
-// accepted too.
+// evenEnough reports whether the plan's replicas are so well balanced that improving the balance
+// isn't worth moving data. If all nodes have the same share of the replicas, each node must meet
+// its share. If the shares differ, as they can with server groups or weights, a node may miss its
+// share slightly: see [evenTolerance].
 func (p *plan) evenEnough() bool {
 	if slices.Min(p.share) == slices.Max(p.share) {
 		return p.imbalance() == 0
@@ -132,18 +141,24 @@ func (p *plan) evenEnough() bool {
 	return true
 }
 
-// A map is kept if no node deviates from its share of replicas by more than
-// 1/evenTolerance of that share.
+// evenTolerance sets how far a node may be from its share of the replicas in [plan.evenEnough]: by
+// one replica, plus the share divided by evenTolerance. The current map isn't changed merely to
+// correct such a deviation.
 const evenTolerance = 16
 
-// isPerfect reports whether the plan is optimal, apart from the cost of reaching it.
+// isPerfect reports whether the plan's map leaves nothing to improve: its copies are in separate
+// server groups, and its replicas are balanced. If the plan keeps the current map, a nearly even
+// balance is enough. The cost of moving to the map is not considered.
 func (p *plan) isPerfect() bool {
 	grade := p.grade()
 	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || (p.kept && p.evenEnough()))
 }
 
-// betterThan reports whether p is better than other; both must be finished. If limits make perfect
-// balance impossible, a slightly better balance doesn't justify changing the current map.
+// betterThan reports whether p is a better plan than other. Both plans must be finished.
+//
+// If other keeps the current map, p has to be clearly better. Server groups and Params.MaxSlaves
+// can make perfect balance impossible, and a slightly better balance then doesn't justify moving
+// data.
 func (p *plan) betterThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if other.kept && a[gradeGroups] == b[gradeGroups] && (4*a[gradeEven] > 3*b[gradeEven] || other.evenEnough()) {
@@ -153,9 +168,13 @@ func (p *plan) betterThan(other *plan) bool {
 }
 
 // noDearerThan reports whether the plan p, which reuses a past map, can replace the newly generated
-// plan other. For that, p must be as good as other, and must need no more new copies or changes of
-// actives. It does not matter which nodes get the remainder of the actives. If old copies are
-// known, the number of copies to build from scratch counts before the other costs.
+// plan other. For that, p must separate and balance the copies as well as other does, and must need
+// no more new copies or changes of actives. If the actives don't divide evenly, some nodes get one
+// more than the rest. p is allowed the extra changes of actives that come from picking different
+// nodes for that.
+//
+// If Params.OldCopies is set, the plan that builds fewer copies from scratch is preferred, even if
+// it has more new copies or changes of actives in total.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] {

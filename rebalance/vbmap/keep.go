@@ -8,8 +8,9 @@ import (
 // Often the best plan is to change nothing, or only to replace the leaving nodes with new ones.
 // This file tries those two plans.
 
-// keep uses the current map as the plan. It returns false if the map is incomplete, has uneven
-// actives or too many replica nodes.
+// keep makes the current map the plan. It returns false if that map isn't acceptable: a vbucket has
+// the wrong number of copies on the nodes that stay, the actives are unevenly spread, or a node
+// replicates to more nodes than Params.MaxSlaves allows.
 func (p *plan) keep() bool {
 	p.active, p.replica = p.was, make([][]int, len(p.held))
 	replicaNodes := make([]map[int]bool, len(p.nodes))

@@ -6,8 +6,9 @@ import "slices"
 // vbuckets, the result is sometimes uneven. It is then corrected by moving single replicas, or all
 // the replicas that a node holds for one active node.
 
-// level evens out the replicas within each group, as far as individual changes can without
-// exceeding the limit on replica nodes.
+// level evens out the numbers of replicas on the nodes of each server group, by moving replicas
+// from one node to another. It only makes changes after which no node replicates to more nodes than
+// Params.MaxSlaves allows, so some imbalance may remain.
 func (p *plan) level() {
 	if p.replicas == 0 {
 		return
@@ -43,15 +44,22 @@ type leveller struct {
 	on [][]int
 }
 
-// gap is how many more replicas one node has than another, relative to their shares.
+// gap returns how much fuller the node from is than the node to. A node's fullness is its number of
+// replicas minus its share.
 func (l *leveller) gap(from, to int) int {
 	return l.loads[from] - l.share[from] - (l.loads[to] - l.share[to])
 }
 
-// shift moves replicas between the nodes from and to. It moves a single replica if the destination
-// is already a replica node of that vbucket's active node, or can be added as one. Otherwise it
-// moves all replicas that the source holds for that active node. Every shift reduces the sum of
-// squared deviations, so levelling terminates.
+// shift tries to move replicas off the node from and onto the node to, and reports whether it has
+// moved any.
+//
+// Each active node may only replicate to a limited set of nodes, its replica nodes. If the
+// destination is in that set, or the set has room for it, shift moves a single replica. Otherwise
+// the destination has to take the source's place in the set, so shift moves all replicas that the
+// source holds for that active node.
+//
+// Every shift reduces the sum of the squared deviations from the nodes' shares, so [plan.level]
+// terminates.
 func (l *leveller) shift(from, to int) bool {
 	for _, vb := range l.on[from] {
 		activeNode := l.active[vb]

@@ -31,9 +31,10 @@ func (p Past) groups() map[string]string {
 	return groups
 }
 
-// readPast finds the copies that returning nodes may still have. Unless they are known, a node
-// that has no copy in the current map is assumed to have those from the newest past map that
-// includes it.
+// readPast records in p.left which nodes may still have old copies of which vbuckets. If
+// Params.OldCopies has an entry for a node, readPast uses that entry. Otherwise it guesses, but
+// only for nodes that have no copy in the current map: it assumes that such a node still has its
+// copies from the newest past map that includes it.
 func (p *plan) readPast() {
 	p.left = make([][]int, p.params.VBuckets)
 	present := map[int]bool{}
@@ -71,8 +72,9 @@ func (p *plan) readPast() {
 	}
 }
 
-// reuse uses past as the plan, with its nodes replaced by current ones. It returns false if the
-// number of nodes has changed, or if the map is no longer good enough.
+// reuse makes a past map the plan, after substituting current nodes for that map's nodes. It
+// returns false if the map was made for a different number of vbuckets or nodes, or if the result
+// fails the checks of [plan.keep].
 func (p *plan) reuse(past Past) bool {
 	if len(past.Map) != p.params.VBuckets {
 		return false
@@ -90,8 +92,10 @@ func (p *plan) reuse(past Past) bool {
 	return p.keepOf(renamed)
 }
 
-// successors maps the nodes of a past map to current ones. Nodes that still exist map to themselves
-// as far as groups allow; the others are paired so that as little as possible has to be built.
+// successors returns, for each node of a past map, the current node that takes its place. A node
+// that still exists keeps its own place, unless it is now in a server group that doesn't correspond
+// to its former one. The remaining places are assigned so that as few copies as possible have to be
+// built. The second result is false if the numbers of nodes don't match.
 func (p *plan) successors(past Past) (map[string]string, bool) {
 	then := past.groups()
 	if len(then) != len(p.nodes) {
@@ -132,9 +136,12 @@ func (p *plan) successors(past Past) (map[string]string, bool) {
 // allGroups stands for every group.
 const allGroups = -1
 
-// pairGroups maps each former group to a current group of the same size, starting with the pairs
-// that have the most nodes in common. If groups do not matter or cannot be paired, one entry stands
-// for all groups.
+// pairGroups matches the server groups of a past map with the current ones. The argument then has
+// each node's former group. The result maps each former group's name to the number of a current
+// group of the same size. Groups that have the most nodes in common are matched first.
+//
+// If the groups can't all be matched, the result has a single entry with the value [allGroups], so
+// that the nodes are matched regardless of their groups.
 func (p *plan) pairGroups(then map[string]string) map[string]int {
 	one := map[string]int{"": allGroups}
 	sizes, now := map[string]int{}, make([]int, p.groups)
@@ -179,10 +186,12 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 	return paired
 }
 
-// Costs for pairing nodes; each outweighs all smaller ones together.
+// These are the costs of giving a new node the copies that a departed node had in a past map: for
+// an active that changes, for a copy that is built from scratch, and for any copy that is built.
+// Each cost outweighs the sum of all smaller ones.
 const (
 	pairActive = 1
-	// The cost of building a copy from scratch instead of from an old one.
+	// pairWhole is added to pairToBuild if the node has no old copy of the vbucket to start from.
 	pairWhole   = int64(1) << 20
 	pairToBuild = int64(1) << 40
 )

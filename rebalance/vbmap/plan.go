@@ -37,13 +37,13 @@ type plan struct {
 	active       []int
 	replicaNodes [][]int
 	replica      [][]int
-	// share and activeShare are the numbers of replicas and of actives that each node should have,
-	// rounded down. groupShare is the number of actives that each group should have, if groups
-	// matter.
+	// activeShare and share are indexed by node. They are the number of actives and the number of
+	// replicas that the node should have, both rounded down. groupShare is the number of actives that
+	// each server group should have. It is nil if there is only one group.
 	share, activeShare, groupShare []int
 	// exact says, by node, whether its share of replicas is a whole number.
 	exact []bool
-	// handover is the cost of changing an active, in a flow.
+	// handover is the cost that the flow networks charge for changing a vbucket's active.
 	handover int64
 
 	// kept means that the plan is the unchanged current map.
@@ -98,7 +98,8 @@ func (p *plan) read(current Map) {
 	}
 }
 
-// placeStepwise makes the plan step by step. It always succeeds.
+// placeStepwise makes the plan in separate steps: it places the actives, chooses the nodes to which
+// each node replicates, places the replicas, and evens them out. It always returns true.
 func (p *plan) placeStepwise() bool {
 	p.placeActives()
 	p.chooseReplicaNodes()
@@ -129,9 +130,10 @@ func (p *plan) byActive() [][]int {
 	return vbuckets
 }
 
-// chains is the finished map. Existing members come first, in their old order, so that unchanged
-// chains stay the same. The first replica is promoted in a failover, so new replicas are ordered to
-// spread that position evenly.
+// chains converts the finished plan to a map. In each chain, the replicas whose nodes already had a
+// copy come first, in their old order, so that a chain with the same members doesn't change. The
+// new replicas follow. A failover promotes the first replica, so they are ordered to make each node
+// the first replica about equally often.
 func (p *plan) chains() Map {
 	m := make(Map, p.params.VBuckets)
 	first := make([]int, len(p.nodes))

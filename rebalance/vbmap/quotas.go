@@ -7,7 +7,8 @@ import "slices"
 // this step does not depend on the number of vbuckets. Then vbuckets are chosen for one active node
 // at a time, which gives many small flow problems instead of one large one.
 
-// shareReplicas gives every vbucket its replicas, like [plan.placeReplicas].
+// shareReplicas gives every vbucket its replicas, in the two steps that are described above.
+// [plan.placeReplicas] calls it if the problem is too large for a single flow.
 func (p *plan) shareReplicas() {
 	byActive := p.byActive()
 	quotas := p.quotas(byActive)
@@ -16,8 +17,9 @@ func (p *plan) shareReplicas() {
 	}
 }
 
-// quotas returns how many replicas each replica node gets from each active node. The result is
-// indexed by active node, and then by position in that node's list of replica nodes.
+// quotas decides how the replicas of each node's actives are divided among that node's replica
+// nodes. In the result, element [a][i] is the number of replicas that go to the node
+// p.replicaNodes[a][i].
 func (p *plan) quotas(byActive [][]int) [][]int {
 	nodes, pairs := len(p.nodes), 0
 	for _, replicaNodes := range p.replicaNodes {
@@ -53,8 +55,11 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				gateways[p.group[replicaNode]] = gateway
 				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// The replica node's capacity comes in four tiers, cheapest first: its current
-			// replicas, its old copies, the rest of its even share, and any further replicas.
+			// Four edges lead to the replica node, so that each further replica costs at least as much as
+			// the one before. The first edge is free, and has room for the copies that the node holds
+			// now. The second is for its old copies, which have to catch up. The third is for copies
+			// built from scratch, up to the number that an even spread would give the node. The fourth is
+			// for any beyond that.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))
 			for _, part := range [4]struct {
@@ -82,8 +87,10 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 	return quotas
 }
 
-// addGateway adds the vertex through which replicas enter a group: one replica of each vbucket
-// costs nothing, unless the active is in the group.
+// addGateway adds the edges that lead to gateway, the vertex through which replicas enter one
+// server group. The edges' costs keep the copies of a vbucket in different groups. One replica per
+// vbucket may enter for free, and further ones are expensive. If home is true, the active is in
+// this group, so every replica is expensive. If there is only one group, all replicas are free.
 func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	switch {
 	case p.groups == 1:

@@ -10,8 +10,9 @@ import (
 // limited set of nodes, its "replica nodes". This file chooses them, taking existing replicas into
 // account.
 
-// mostCandidates caps vbuckets × replica nodes when the number of replica nodes is otherwise
-// unlimited. This bounds the work of placing replicas.
+// mostCandidates bounds the work of placing replicas. That work grows with the number of vbuckets
+// times the number of nodes to which each node may replicate. If this product would exceed
+// mostCandidates, each node replicates to fewer nodes than Params.MaxSlaves allows.
 const mostCandidates = 1 << 22
 
 // chooseReplicaNodes chooses each node's replica nodes.
@@ -35,19 +36,21 @@ func (p *plan) chooseReplicaNodes() {
 	r.admit()
 }
 
-// relation holds the state while replica nodes are being assigned to active nodes.
+// relation holds the working state of [plan.chooseReplicaNodes], which chooses each node's replica
+// nodes: the nodes that may hold the replicas of its actives.
 type relation struct {
 	*plan
 	limit int
 	// uses is a table in which uses[a][r] is the number of vbuckets that are active on node a and
 	// have a copy on node r, a possible replica node.
 	uses []map[int]int
-	// even is, by active node, the number of replicas that each replica node gets in an
-	// even spread.
+	// even[a] is the number of replicas that each of node a's replica nodes would get if the replicas
+	// of a's actives were spread evenly over them, rounded up.
 	even []int
-	// activeNodes counts, for each node, the active nodes that use it as a replica node.
+	// activeNodes[n] is the number of nodes that have been chosen to replicate to node n.
 	activeNodes []int
-	// surplus is, by node, the number of replicas that it can expect beyond its share.
+	// surplus[n] estimates how many replicas node n will get with the choices made so far, minus the
+	// number that it should have. It is negative if the node will get too few.
 	surplus []int
 	// size is the number of nodes in each group.
 	size []int
@@ -90,7 +93,9 @@ func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	return uses
 }
 
-// supply is the number of replicas that a replica node can expect from an active node.
+// supply estimates how many replicas of activeNode's vbuckets replicaNode will hold, if it is
+// chosen to hold any. That is the number of such copies that it already has, or the number that an
+// even spread would give it, whichever is larger.
 func (r *relation) supply(activeNode, replicaNode int) int {
 	return max(r.uses[activeNode][replicaNode], r.even[activeNode])
 }
@@ -109,8 +114,9 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep chooses replica nodes among the nodes whose existing copies can stay, the most useful first.
-// It leaves slots free for nodes in other groups.
+// keep makes the first choices of replica nodes. For each active node, it picks nodes that already
+// have copies of that node's vbuckets, starting with the node that has the most. It stops short of
+// the limit if room is still needed for replica nodes in other server groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))
@@ -128,8 +134,9 @@ func (r *relation) keep() {
 	}
 }
 
-// groupsMissing returns how many more replica nodes in other groups activeNode would still need
-// after adding the node next.
+// groupsMissing supposes that the node next is added to the nodes to which activeNode replicates.
+// It returns how many further nodes would still have to be added, from other server groups, to
+// separate the copies of a vbucket as far as the groups allow.
 func (r *relation) groupsMissing(activeNode, next int) int {
 	if r.groups == 1 {
 		return 0
@@ -145,8 +152,9 @@ func (r *relation) groupsMissing(activeNode, next int) int {
 	return max(0, min(r.replicas, r.groups-1)-(len(seen)-1), min(r.replicas, len(r.nodes)-r.size[home])-away)
 }
 
-// admit lets nodes below their share, such as new ones, replace replica nodes that are
-// above theirs.
+// admit finds replicas for the nodes that would get fewer than their share, such as new nodes. It
+// lets each such node take the place of fuller nodes in other nodes' lists of replica nodes, until
+// the node can expect its share or no more places can be spared.
 func (r *relation) admit() {
 	for _, node := range r.rng.Perm(len(r.nodes)) {
 		for r.surplus[node] < 0 && r.makeRoom(node) {
@@ -154,8 +162,8 @@ func (r *relation) admit() {
 	}
 }
 
-// makeRoom makes node a replica node of one more active node, in place of an existing replica node.
-// It returns false if none can be spared.
+// makeRoom puts node into one more node's list of replica nodes, in place of a node that is on that
+// list now. It returns false if [relation.dispensable] finds no entry to replace.
 func (r *relation) makeRoom(node int) bool {
 	activeNode, place := r.dispensable(node)
 	if activeNode >= 0 {
@@ -164,8 +172,10 @@ func (r *relation) makeRoom(node int) bool {
 	return activeNode >= 0
 }
 
-// dispensable finds a replica node that node can replace: the one with the largest surplus, and
-// among these the one that is least useful to its active node. activeNode is -1 if there is none.
+// dispensable finds the entry r.replicaNodes[activeNode][place] that is best replaced with node. It
+// picks the entry whose node would still have the largest surplus of replicas afterwards. Among
+// equals, it picks the one whose node has the fewest existing copies of activeNode's vbuckets. The
+// result activeNode is -1 if no entry can be replaced.
 func (r *relation) dispensable(node int) (activeNode, place int) {
 	activeNode = -1
 	most, least := r.surplus[node], 0
@@ -190,8 +200,9 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 	return activeNode, place
 }
 
-// onlyOfItsGroup reports whether groups are in use and replicaNode is activeNode's only replica
-// node in its group.
+// onlyOfItsGroup reports whether replicaNode is the only node of its server group to which
+// activeNode replicates. It returns false if the two nodes are in the same group, which includes
+// the case of a single group.
 func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	if r.groups == 1 || r.closer(activeNode, replicaNode) {
 		return false
@@ -206,8 +217,9 @@ func (r *relation) closer(activeNode, node int) bool {
 	return r.groups > 1 && r.group[activeNode] == r.group[node]
 }
 
-// fill gives every node as many replica nodes as allowed. It prefers nodes in other groups, and
-// then nodes that serve the fewest active nodes.
+// fill adds nodes to each node's list of replica nodes, until the list is as long as allowed. It
+// prefers nodes that are in another server group than the list's owner, and then nodes that are on
+// the fewest lists so far.
 func (r *relation) fill() {
 	rank := r.rng.Perm(len(r.nodes))
 	for range r.limit {

@@ -2,26 +2,32 @@ package vbmap
 
 import "slices"
 
-// Costs of a unit of flow when replicas are placed. Each outweighs all the smaller costs that a
-// single change can save.
+// These are the costs of placing one replica, in the flow networks for replicas. They are far apart
+// so that they act as priorities: no change to a placement can make up for one cost by saving
+// several smaller ones.
 const (
-	// The cost of a slight unevenness: building more copies on a replica node than an even spread
-	// would, or giving an extra replica to a node that already has an extra active.
+	// replicaUneven is the cost of a slight imbalance, and applies in two cases. One is building a
+	// replica on a node that would then hold more of one active node's replicas than an even spread
+	// gives it. The other is giving a node more than its share of the replicas when it also has more
+	// than its share of the actives.
 	replicaUneven = 1
-	// The cost of building a copy from scratch instead of from an old one.
+	// replicaWhole is added to replicaToBuild if the node has no old copy of the vbucket to start
+	// from.
 	replicaWhole = int64(1) << 12
 	// Building a copy.
 	replicaToBuild = int64(1) << 24
-	// The cost of the first replica beyond a node's rounded-down share. The second costs twice as
-	// much, and so on.
+	// replicaTooMany is the cost of giving a node one replica more than its share, which is the
+	// number that it should have, rounded down. The second replica too many costs twice as much, and
+	// so on.
 	replicaTooMany = int64(1) << 38
 	// The cost of sharing a group with another replica of the vbucket. Sharing the active's group
 	// costs twice as much.
 	replicaSameGroup = int64(1) << 56
 )
 
-// mostAtOnce is the limit, in vbuckets × replica nodes, for placing all replicas with one flow; see
-// shareReplicas.
+// mostAtOnce limits the size of the problem for which all replicas are placed with a single flow.
+// The size is roughly the number of vbuckets times the number of nodes to which a node may
+// replicate. Larger problems are split up by [plan.shareReplicas].
 const mostAtOnce = 1 << 16
 
 // placeReplicas gives every vbucket its replicas on the replica nodes of its active: in separate
@@ -49,15 +55,19 @@ func (p *plan) placeReplicas() {
 	}
 }
 
-// replicaNet is the flow network from vbuckets to nodes. An existing copy has a direct edge to its
-// node. Copies that must be built pass through a vertex for their pair of active node and replica
-// node, so that they are spread evenly.
+// replicaNet is the flow network that places replicas. Each unit of flow is a replica, and goes
+// from its vbucket to a node.
+//
+// If the node already has a copy of the vbucket, an edge leads straight to the node. A replica that
+// must be built first passes through an extra vertex, of which there is one for each pair of active
+// node and replica node. That vertex charges a little more once the pair has its even part of the
+// replicas, so new replicas are spread evenly over the pairs.
 type replicaNet struct {
 	*plan
 	f            *flow
 	source, sink int
-	// pair holds the vertex for each pair of active node and replica node. It is indexed by active
-	// node, and then by position in that node's list of replica nodes.
+	// pair[a][i] is the vertex through which the new replicas of node a's actives flow to the node
+	// replicaNodes[a][i].
 	pair [][]int
 	// offers has the edges that can carry a replica, by vbucket.
 	offers [][]offer
@@ -100,10 +110,13 @@ func newReplicaNet(p *plan) *replicaNet {
 	return n
 }
 
-// steps divides the replicas beyond a node's share into cost tiers, each more expensive than the
-// last, and returns their sizes. The first tiers hold one replica each; later ones grow, to keep
-// the number of tiers small. Only uneven groups reach the later tiers, and they are levelled
-// afterwards.
+// steps returns the capacities of the edges that carry a node's replicas beyond its share. The
+// caller makes each of these edges more expensive than the one before, so that excess replicas are
+// spread over the nodes.
+//
+// The first edges carry one replica each. Later ones carry more, to keep the number of edges small.
+// That is less precise, but those edges are only used if the server groups are uneven, and
+// [plan.level] evens out the result afterwards.
 func (p *plan) steps() []int {
 	const fine = 16
 	var steps []int
@@ -120,8 +133,10 @@ func (n *replicaNet) vertex() int {
 	return n.vertices - 1
 }
 
-// demand connects a node to the sink. The capacity is the number of replicas that the
-// node can take.
+// demand adds the edges from a node to the sink. One edge is free, and carries the node's share of
+// the replicas. Further replicas go over increasingly expensive edges, whose capacities are in
+// steps. Those edges cost slightly more if activeTooMany is true, which means that the node has
+// more than its share of the actives.
 func (n *replicaNet) demand(node int, activeTooMany bool, steps []int) {
 	n.f.connect(node, n.sink, n.share[node], 0)
 	preference := int64(0)
@@ -161,8 +176,11 @@ func (n *replicaNet) offer(vb int) {
 	}
 }
 
-// gateway is the vertex between a vbucket and the nodes of a group: the first replica there is
-// free, unless the active is in the group.
+// gateway returns the vertex through which a vbucket's replicas enter a server group, and creates
+// it on first use. The argument here is the vbucket's vertex, and home is the group of its active.
+//
+// The costs of entering keep the copies in different groups. The first replica enters for free, and
+// further ones are expensive. In the active's group, every replica is expensive.
 func (n *replicaNet) gateway(here int, gateways map[int]int, group, home int) int {
 	gateway, ok := gateways[group]
 	if ok {

@@ -5,20 +5,25 @@ import (
 	"slices"
 )
 
-// Costs of a unit of flow when all copies are placed together. Each outweighs all the smaller costs
-// that a single change can save.
+// These are the costs of placing one copy, in the flow networks that place actives, or actives and
+// replicas together. They are far apart so that they act as priorities: no change to a placement
+// can make up for one cost by saving several smaller ones.
 const (
-	// The cost of involving more nodes in a vbucket's move than necessary.
+	// seatBusy is the cost of a choice of active that involves one more node in the vbucket's move
+	// than necessary.
 	seatBusy = 1
-	// The cost of building a copy from scratch instead of from an old one.
+	// seatWhole is added to seatToBuild if the node has no old copy of the vbucket to start from.
 	seatWhole = int64(1) << 10
-	// Changing the active. With groups the cost is higher, see [grade].
+	// seatHandover is the cost of changing a vbucket's active. If server groups or Params.MaxSlaves
+	// restrict the placement, a higher cost is used instead: see [handoverInGroups].
 	seatHandover = int64(1) << 20
 	// Building a copy.
 	seatToBuild = int64(1) << 32
-	// Having one copy more than the share, rounded down.
+	// seatTooMany is the cost of giving a node one copy more than its share, which is the number that
+	// it should have, rounded down.
 	seatTooMany = int64(1) << 44
-	// Having one active more than the share, rounded down. That matters more than any balance of
+	// seatActiveTooMany is the cost of giving a node one active more than its rounded-down share. It
+	// is higher than seatTooMany, because balancing the actives matters more than balancing the
 	// replicas.
 	seatActiveTooMany = int64(1) << 50
 	// The cost of sharing a group with another copy although another group has none.
@@ -38,11 +43,13 @@ type seats struct {
 	size []int
 }
 
-// row is the part of the network that holds the slots for one kind of copy on all nodes.
+// row is the part of a [seats] network that receives one kind of copy, such as the actives or the
+// replicas. It has a vertex for each node, and a hub vertex for each server group.
 type row struct {
-	// node and hub are the first vertices of the nodes and of the groups.
+	// Node n has the vertex node+n, and the hub of server group g has the vertex hub+g.
 	node, hub int
-	// entry holds, for each node, the edge that leads to it from its group's hub.
+	// entry[n] is the edge from the hub of node n's server group to node n. Its flow is the number of
+	// copies that the node gets through the hub.
 	entry []int
 	// offers has the edges that can carry a copy, by vbucket.
 	offers [][]offer
@@ -100,9 +107,12 @@ func (s *seats) costOfCopy(vb, node int) int64 {
 	return seatToBuild + seatWhole
 }
 
-// offer adds edges that let vb place copies in group, at the given cost for each node. most limits
-// the number of copies. If it is greater than 1, all nodes are connected directly, because the same
-// node could otherwise be chosen twice.
+// offer adds the edges over which copies of vb can flow from the vertex from to the nodes of a
+// server group. The function cost gives the cost of each edge.
+//
+// The argument most is how many copies of vb the group may get. If that is 1, the nodes that have
+// no data of vb share a single edge to the group's hub. If it is more, every node gets its own
+// edge, because the hub might pass two copies of vb to the same node.
 func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int64) {
 	if most > 1 {
 		for node, other := range s.group {
@@ -122,9 +132,12 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 	r.offers[vb] = append(r.offers[vb], offer{s.f.connect(from, r.hub+group, 1, cost(nobody)), -1 - group})
 }
 
-// chosenNodes returns, for each vbucket, the nodes that get its copies in r. Slots that were filled
-// through a hub are assigned to the vbuckets in the given order, so that consecutive vbuckets get
-// different nodes.
+// chosenNodes reads the result of the flow, and returns the nodes in r that get a copy of each
+// vbucket.
+//
+// For copies that went through a group's hub, the flow only says how many each node gets.
+// chosenNodes deals those nodes out to the vbuckets, which it visits in the given order. As far as
+// possible, consecutive vbuckets get different nodes.
 func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	free := make([][]int, s.groups)
 	for group := range free {
@@ -147,8 +160,9 @@ func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	return members
 }
 
-// interleave lists the slots on group's nodes that were filled through its hub, ordered so that
-// slots on the same node are as far apart as possible.
+// interleave returns a list of the nodes of a server group, in which each node appears once for
+// every copy that it has got through the group's hub. A node's entries are spread as evenly as
+// possible over the list.
 func (s *seats) interleave(r *row, group int) []int {
 	type place struct {
 		at   float64

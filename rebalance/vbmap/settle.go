@@ -2,8 +2,9 @@ package vbmap
 
 import "slices"
 
-// A plan that was made in steps, first the actives and then the replicas, can often be made cheaper
-// by placing its copies again with everything in view. This file does that.
+// If the actives are placed first and the replicas afterwards, the actives are chosen without
+// knowing where the replicas will go. Such a plan can often be made cheaper by placing its copies a
+// second time, using what the first pass has decided. This file does that.
 
 // settle makes the plan cheaper where it can.
 func (p *plan) settle() {
@@ -18,9 +19,10 @@ func (p *plan) settle() {
 	}
 }
 
-// replan makes the plan a second time, now that the replica nodes are chosen and it is known which
-// replicas can stay with which active. It returns false, and leaves the plan unchanged, if the
-// result is no better.
+// replan runs the steps of the plan a second time. The first pass has chosen the nodes to which
+// each node replicates. So this time, when an active is placed, it is known which existing copies
+// could stay as its replicas. If the result is no better, replan returns false and leaves the plan
+// unchanged.
 func (p *plan) replan() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
 		return false
@@ -34,13 +36,14 @@ func (p *plan) replan() bool {
 	return true
 }
 
-// With groups, each vbucket's home group must be known: the server group of its active. Once the
-// home groups are fixed, no node can be chosen for both the active and a replica, so a single flow
-// can place all copies at the lowest cost.
+// A vbucket's home group is the server group of its active. If the home groups are fixed in
+// advance, and replicas only go to other groups, no node can be chosen for both the active and a
+// replica of the same vbucket. A single flow can then place all copies at the lowest cost.
 
-// settleApart places everything from scratch, but keeps each active in its group. Its starting plan
-// is a valid solution, so the result is never worse. It returns false if some replicas have to
-// share the group of their active.
+// settleApart places all copies again with a single flow, but keeps each active in the server group
+// where the plan has it now. The existing placement is among those that the flow can choose, so the
+// result is never worse. settleApart returns false if some replicas can't avoid the group of their
+// active.
 func (p *plan) settleApart() bool {
 	if !p.roomApart() {
 		return false
@@ -52,8 +55,10 @@ func (p *plan) settleApart() bool {
 	return p.take(p.seatApart(homes))
 }
 
-// take adopts the result of a flow as the plan. It returns false if actives are missing or uneven,
-// which happens if no balanced map has all actives in the chosen groups.
+// take stores in the plan the actives and replicas that [plan.seatApart] has returned. If a vbucket
+// doesn't have exactly one active, or a node doesn't have its share of the actives, it returns
+// false and changes nothing. That happens if the server groups that were chosen for the actives
+// allow no balanced map.
 func (p *plan) take(active, replica [][]int) bool {
 	counts, chosen := make([]int, len(p.nodes)), make([]int, len(active))
 	for vb, nodes := range active {
@@ -72,7 +77,8 @@ func (p *plan) take(active, replica [][]int) bool {
 	return true
 }
 
-// roomApart reports whether every replica can be in another group than its active.
+// roomApart reports whether, for each server group, there are enough nodes outside that group to
+// hold all replicas of a vbucket. No replica then has to share a group with its active.
 func (p *plan) roomApart() bool {
 	for _, size := range p.groupSums().size {
 		if len(p.nodes)-size < p.replicas {
@@ -82,15 +88,19 @@ func (p *plan) roomApart() bool {
 	return true
 }
 
-// openRounds is the number of rounds that may choose an active's group freely. In the second round,
-// the group is fixed only for vbuckets whose first placement was invalid. In later rounds all
-// groups are fixed, so that the search terminates.
+// openRounds is the number of rounds in which [plan.placeApart] lets the flow choose the server
+// groups of actives. In the first round, the flow chooses for all vbuckets. In the second, it
+// chooses for all except those whose first placement was invalid. After that, the group of every
+// active is fixed in advance, so that the search terminates.
 const openRounds = 2
 
-// placeApart is like settleApart, but also chooses the server group of each vbucket's active. A
-// vbucket whose group is not fixed may end up with two actives or none; in that case its group is
-// fixed, and all copies are placed again. It returns false if some replicas have to share the group
-// of their active.
+// placeApart places all copies with a single flow, like [plan.settleApart], but lets the flow
+// choose the server group of each vbucket's active too. With that freedom, the flow may give a
+// vbucket two actives or none. placeApart then picks the group for that vbucket's active itself,
+// and runs the flow again.
+//
+// It returns false if some replicas can't avoid the group of their active, or if the actives can't
+// be balanced.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
 		return false
@@ -123,9 +133,12 @@ func (p *plan) isApart(active, replica []int) bool {
 	return len(active) == 1 && !slices.ContainsFunc(replica, func(node int) bool { return p.group[node] == p.group[active[0]] })
 }
 
-// homes returns the group of each vbucket's active. wrong lists the vbuckets that don't have
-// exactly one active, or have a replica in the active's group. For these, homes chooses a group at
-// the lowest cost, so that each group gets its share.
+// homes takes the result of [plan.seatApart], and returns the server group of each vbucket's
+// active.
+//
+// The result wrong lists the vbuckets whose placement is invalid, because they don't have exactly
+// one active, or have a replica in the active's group. For those vbuckets, homes chooses the groups
+// itself. It makes the cheapest choice that gives each group its share of the actives.
 func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	homes = make([]int, len(active))
 	left := slices.Clone(p.groupShare)
@@ -164,7 +177,9 @@ func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	return homes, wrong
 }
 
-// costOfHome is the lowest cost of having a vbucket's active in a group, ignoring other vbuckets.
+// costOfHome returns the lowest cost, in copies to build and changes of the active, of having vb's
+// active in the server group home and its replicas in other groups. It ignores that other vbuckets
+// compete for the same nodes.
 func (p *plan) costOfHome(vb, home int) int64 {
 	present, others := 0, 0
 	for _, held := range p.held[vb] {
@@ -181,7 +196,11 @@ func (p *plan) costOfHome(vb, home int) int64 {
 	return int64(cost)
 }
 
-// seatApart returns, by vbucket, the nodes for the active and for the replicas.
+// seatApart places all copies with a single flow that keeps the copies of a vbucket in different
+// server groups. It returns the nodes that it has chosen for each vbucket's active and replicas.
+//
+// homes[vb] is the group in which the active must be, or the constant nobody if any group will do.
+// In the second case, the vbucket may get several actives or none.
 func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 	vbuckets := p.params.VBuckets
 	perVBucket := 3 + 3*p.groups + 2*p.replicas + 2
@@ -202,7 +221,8 @@ func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 	s.f.run(s.source, s.sink)
 	order := p.randomOrder()
 	active = s.chosenNodes(actives, order)
-	// New replicas of vbuckets with the same active go to different nodes.
+	// chosenNodes gives different nodes to consecutive vbuckets. So sort the vbuckets by active, to
+	// spread the new replicas of each node's actives over many nodes.
 	slices.SortStableFunc(order, func(a, b int) int { return slices.Compare(active[a], active[b]) })
 	return active, s.chosenNodes(replicas, order)
 }
@@ -220,8 +240,10 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// The cost of changing an active is split into two halves: one for the old node, and one
-		// for the new. Half a change is added to all costs, so that none is negative.
+		// The flow doesn't ensure that the vbucket gets exactly one active, so the cost of changing the
+		// active is split. The old active earns half of it by staying active, and any other node pays
+		// half of it for becoming active. Costs must not be negative, so another half is added to every
+		// copy, including the replicas.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
@@ -270,8 +292,9 @@ func (s *seats) offerReplicas(r *row, vb, home int) {
 	}
 }
 
-// gateway returns a vertex that lets only one copy of vb into group. If there is just one path into
-// the group, no such vertex is needed, and it returns from.
+// gateway returns a vertex that lets only one copy of vb pass from the vertex from into a server
+// group. If no node of the group has data of vb, the only way in is a single edge to the group's
+// hub, which carries one copy anyway. gateway then adds no vertex, and returns the argument from.
 func (s *seats) gateway(vb, from, group int) int {
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {

@@ -55,12 +55,15 @@ func (p *plan) groupSums() groupSums {
 	return g
 }
 
-// fewReplicas is the number of replicas per node up to which a difference of one replica is
-// significant.
+// fewReplicas is the number of replicas per node below which one replica more or less matters. If
+// every node gets at least this many, [plan.wholeActives] ignores how its rounding affects the
+// replicas.
 const fewReplicas = 100
 
-// wholeActives rounds each group's share of actives, preferably towards its current number. The
-// rounding must not make the groups' numbers of replicas less even.
+// wholeActives returns the number of actives that each server group should have. A group's exact
+// share may be a fraction, which is preferably rounded towards the number of actives that the group
+// has now. But a group's actives determine how many replicas the other groups get. So the rounding
+// is adjusted if it would spread the replicas less evenly than the exact shares do.
 func (p *plan) wholeActives(g groupSums) []int {
 	whole, most := p.nearestActives(g)
 	least, many, _ := extremes(g.loads(p.replicas), nil, nil)
@@ -89,7 +92,10 @@ func (p *plan) wholeActives(g groupSums) []int {
 	return whole
 }
 
-// extremes returns the least and the most loaded of the eligible groups, with their loads.
+// extremes finds the server groups with the lowest and the highest load. It returns the two loads,
+// and the numbers of the two groups in at, where -1 means that none was found. The functions
+// mayBeLeast and mayBeLargest say which groups may be picked for each result. A nil function allows
+// all groups.
 func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (least, largest float64, at [2]int) {
 	least, at = math.Inf(1), [2]int{-1, -1}
 	for group, load := range loads {
@@ -103,8 +109,10 @@ func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (l
 	return least, largest, at
 }
 
-// nearestActives returns two numbers of actives for each group. whole is the number closest to the
-// current one that still gives each node its share, and most is the largest number allowed.
+// nearestActives returns two numbers of actives for each server group. The result whole is as close
+// as possible to the number that the group has now, given that each of its nodes must get its
+// share, rounded down or up. The result most is the number that the group would have if all its
+// nodes' shares were rounded up.
 func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	whole, most = make([]int, p.groups), make([]int, p.groups)
 	now, left := make([]int, len(p.nodes)), p.params.VBuckets
@@ -136,8 +144,9 @@ func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	return whole, most
 }
 
-// loads is the number of replicas that a node of weight 1 gets in each group, if copies are
-// separated as far as possible and spread as evenly as that allows.
+// loads returns, for each server group, the number of replicas that a node of weight 1 in that
+// group should get. It assumes that the copies of a vbucket are in different groups wherever
+// possible, and that the replicas are otherwise spread as evenly as possible.
 func (g groupSums) loads(replicas int) []float64 {
 	var loads []float64
 	if replicas < len(g.size) {
@@ -151,9 +160,10 @@ func (g groupSums) loads(replicas int) []float64 {
 	return loads
 }
 
-// apart returns the number of replicas in each group when there are at least as many groups as
-// copies. A group then has at most one copy of each vbucket. A group whose share would be larger is
-// capped at one copy of every vbucket, and the other groups share the rest.
+// apart returns the number of replicas that each server group should have, if there are enough
+// groups to put each copy of a vbucket in a different one. The replicas are divided by the groups'
+// weights. But a group can only take one replica of each vbucket whose active is elsewhere. If its
+// weight would give it more, the other groups share the excess.
 func (g groupSums) apart(replicas int) []float64 {
 	total := 0.0
 	for _, actives := range g.actives {
@@ -187,17 +197,18 @@ func (g groupSums) apart(replicas int) []float64 {
 	}
 }
 
-// crowdedLoads returns the number of replicas in each group when there are fewer groups than
-// copies, which means two or three groups. Each group has at least one copy of each vbucket, and
-// the active's group gets no second copy while other groups have free nodes.
+// crowdedLoads returns the number of replicas that each server group should have, if a vbucket has
+// more copies than there are groups. That can only happen with two or three groups. Every group
+// then gets at least one copy of each vbucket. The remaining replicas go to the groups that don't
+// have the active, and only go to the active's group if those have too few nodes.
 func (g groupSums) crowdedLoads(replicas int) []float64 {
 	loads := make([]float64, len(g.size))
 	nodes := 0
 	for _, size := range g.size {
 		nodes += size
 	}
-	// choice is a set of replicas that can go to either of two groups, and how many go
-	// to the first.
+	// A choice describes the replicas that may go to either of two groups. extra is the number of
+	// these replicas, and first is how many of them go to groups[0].
 	type choice struct {
 		groups       [2]int
 		extra, first float64

@@ -17,9 +17,11 @@ const (
 	sizeTolerance = 16
 	// maxSize prevents sums from overflowing.
 	maxSize = int64(1) << 44
-	// mostSizeWork bounds the search for swaps, in nodes and copies examined.
+	// mostSizeWork limits the search for swaps that even out the nodes' amounts of data. Each node or
+	// copy that the search examines counts as one unit of work.
 	mostSizeWork = 1 << 20
-	// sizeTakers is the number of least-filled nodes with which a full one tries to swap copies.
+	// sizeTakers limits the partners for a swap: a node that has too much data only tries this many
+	// of the emptiest nodes.
 	sizeTakers = 8
 )
 
@@ -45,7 +47,9 @@ func (p *plan) sizeExcess() (excess, share []int64) {
 	return excess, share
 }
 
-// unevenSizes is the largest deviation of a node from its share, beyond the tolerance.
+// unevenSizes measures how unevenly the plan spreads the data. It finds the node that is furthest
+// outside the tolerated range around its share of the data (see [sizeTolerance]), and returns how
+// far outside it is. The result is 0 if all nodes are within their ranges.
 func (p *plan) unevenSizes() int {
 	if p.params.Sizes == nil {
 		return 0
@@ -111,7 +115,9 @@ func (l *sizeLeveller) step() bool {
 	return false
 }
 
-// exchange finds the two copies of the same role whose swap brings two nodes closest to each other.
+// exchange swaps a copy on the fuller node from for a copy on the emptier node to. Both copies are
+// actives, or both are replicas. Of the swaps that make the plan no more expensive, it picks the
+// one that best evens out the two nodes' amounts of data. It returns false if no swap helps.
 func (l *sizeLeveller) exchange(from, to int) bool {
 	gap := l.excess[from] - l.excess[to]
 	best, bestLeft := [3]int{-1}, gap
@@ -124,8 +130,8 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				if slices.Contains(l.replica[vb], to) || l.active[vb] == to || l.costOf(vb, from, to, role)+cost > 0 {
 					continue
 				}
-				// The ideal vbucket to get in return is smaller by half of the gap
-				// between the two nodes.
+				// A swap narrows the gap between the two nodes by twice the difference between the two
+				// sizes. So look for a vbucket that is smaller than vb by half of the gap.
 				at, _ := slices.BinarySearchFunc(theirs, l.params.Sizes[vb]-gap/2, func(other int, size int64) int {
 					return cmp.Compare(l.params.Sizes[other], size)
 				})
@@ -146,8 +152,9 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 	return true
 }
 
-// candidatesByCost returns the vbuckets whose copies taker can take from node, grouped by extra
-// cost, in ascending order of size.
+// candidatesByCost returns the vbuckets whose copy in the given role could move from the argument
+// node to the node taker. The map's key is the extra cost of that change, as in
+// [sizeLeveller.costOf]. Each list is sorted by size, with the smallest vbucket first.
 func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	byCost := map[int][]int{}
 	for _, vb := range l.on[node][role] {

@@ -12,21 +12,25 @@ const (
 	// A move that builds a copy keeps its nodes busy much longer than one that does not.
 	busyBuilding  = 20
 	busySwitching = 1
-	// mostSpreadWork limits how many times vbuckets are examined.
+	// mostSpreadWork limits the search of [plan.spreadMoves], which stops once it has examined this
+	// many candidate vbuckets.
 	mostSpreadWork = 1 << 21
 )
 
 // spreader tracks how much each node has to do.
 type spreader struct {
 	exchanges
-	// source is the current active of each vbucket, or the constant nobody if there is none.
-	// Leaving nodes are numbered after all other nodes.
+	// source is the node that is currently active for each vbucket, or the constant nobody if there
+	// is none. That node may be leaving the cluster. Such nodes have no number in the plan, so they
+	// get numbers after those of the plan's nodes.
 	source []int
 	busy   []int64
-	// on lists, by node and role, the vbuckets in which the node has kept that role.
+	// on[node][role] lists the vbuckets for which the node has that role (active or replica) both in
+	// the current map and in the plan.
 	on [][2][]int
-	// kind classifies each vbucket by its source and its planned changes. tried marks the kinds
-	// that have already been examined.
+	// kind sorts the vbuckets into classes, by their current active and by whether their move builds
+	// a copy, only changes the active, or does nothing. A search only tries one vbucket of each
+	// class, and tried marks the classes that it has already tried.
 	kind  []int
 	tried []bool
 	work  int
@@ -139,8 +143,9 @@ func (s *spreader) count(vb int, sign int64) {
 	}
 }
 
-// pass shifts a planned change from one vbucket to another: the node that was to give up its copy
-// of the first vbucket gives up its copy of the second instead.
+// pass looks for a planned change in which one node takes over another node's role (active or
+// replica) for vb. It tries to make the same change to a different vbucket instead, so that the
+// work is spread more evenly. It reports whether it has done so.
 func (s *spreader) pass(vb, role int) bool {
 	if s.work <= 0 {
 		return false
@@ -162,8 +167,10 @@ func (s *spreader) pass(vb, role int) bool {
 	return false
 }
 
-// exchange finds the best vbucket to move between the nodes from and to in place of vb, so that the
-// planned move of vb can be dropped.
+// exchange is called if the plan moves a copy of vb from the node from to the node to. It looks for
+// another vbucket whose copy could move between these nodes instead, so that vb's copy can stay. It
+// picks the vbucket that evens out the nodes' work best, and changes the plan. It returns false if
+// no vbucket improves the balance.
 func (s *spreader) exchange(vb, place, role, from, to int) bool {
 	best, least := -1, int64(0)
 	build := s.toBuild(vb, to)
@@ -199,7 +206,9 @@ func (s *spreader) replace(vb, place, other, theirs, role, from, to int) {
 	s.count(other, 1)
 }
 
-// try returns how an exchange would change the sum of squares of the nodes' work.
+// try evaluates moving the copy of the vbucket other instead of the copy of vb, and leaves the plan
+// unchanged. It returns the change in the sum of the squares of the nodes' work, which is negative
+// if the work would be spread more evenly.
 func (s *spreader) try(vb, place, other, theirs, role, from, to int) int64 {
 	var nodes [20]int
 	var before [20]int64

@@ -2,17 +2,22 @@ package vbmap
 
 import "slices"
 
-// Placing the actives first can cost extra copies: a node may become active for a vbucket that it
-// has to build, while it gives up its replica of another vbucket. The reverse order, placing copies
-// first and then choosing the actives among them, builds as few copies as possible, but ignores the
-// limit on replica nodes and is not always balanced. So if that limit does not matter, both orders
+// Placing the actives first can cost extra copies. A node may be made active for a vbucket that it
+// has to build, while it gives up a replica that it could have promoted instead.
+//
+// This file uses the reverse order: it places the copies first, and then chooses the actives among
+// them. That builds as few copies as possible, but the result is not always balanced, and it
+// ignores Params.MaxSlaves. So if MaxSlaves lets every node replicate to all others, both orders
 // are tried.
 
-// mostTogether is the limit, in vbuckets × nodes, for trying both ways.
+// mostTogether limits the size of the maps for which [plan.placeTogether] is tried. The size is the
+// number of vbuckets times the number of nodes.
 const mostTogether = 1 << 18
 
-// placeTogether gives every vbucket its copies and then chooses its active among them. It returns
-// false if that cannot be done evenly.
+// placeTogether first decides which nodes get a copy of each vbucket, and then chooses the active
+// among them. It returns false if the actives and replicas can't be balanced that way. It also
+// returns false without trying if there is no current map, if Params.MaxSlaves restricts the
+// placement, or if the map is too large.
 func (p *plan) placeTogether() bool {
 	switch {
 	case p.params.Current == nil, p.params.replicaNodes() < len(p.nodes)-1, p.params.VBuckets*len(p.nodes) > mostTogether:
@@ -69,9 +74,13 @@ func (p *plan) placeCopies() [][]int {
 	return s.chosenNodes(r, order)
 }
 
-// placeCopiesApart is like placeCopies, but puts each copy of a vbucket in a different group. The
-// groups determine which nodes can hand actives to each other, so actives and replicas are placed
-// separately here, even though a vbucket may then get several actives or none.
+// placeCopiesApart is like [plan.placeCopies], but puts each copy of a vbucket in a different
+// server group.
+//
+// The groups restrict which nodes can hand actives to each other, so it isn't enough to give each
+// node the right total of copies. The flow therefore counts each node's actives and replicas
+// separately. It may give a vbucket several actives or none, but that does no harm: only the nodes
+// are returned, and the caller chooses the active among them.
 func (p *plan) placeCopiesApart() [][]int {
 	open := make([]int, p.params.VBuckets)
 	for vb := range open {
@@ -84,8 +93,9 @@ func (p *plan) placeCopiesApart() [][]int {
 	return members
 }
 
-// chooseActives chooses each vbucket's active among its members, so that both the actives and the
-// remaining replicas are evenly spread.
+// chooseActives chooses the active of each vbucket vb among members[vb], the nodes that get a copy
+// of it. The other members become replicas. It returns false if no choice gives every node its
+// share of both the actives and the replicas.
 func (p *plan) chooseActives(members [][]int) bool {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
 	copies := make([]int, nodes)
@@ -135,8 +145,10 @@ func (p *plan) chooseActives(members [][]int) bool {
 	return true
 }
 
-// costAmong returns the cost of making node the active of vb, where members are the nodes that will
-// have a copy.
+// costAmong returns the cost of choosing node as the active of vb. The argument members lists the
+// nodes that get a copy of vb. Keeping the current active is free. If the active changes and a copy
+// has to be built, the node with the new copy is slightly cheaper, because it takes part in the
+// move anyway.
 func (p *plan) costAmong(vb, node int, members []int) int64 {
 	if node == p.was[vb] {
 		return 0

@@ -57,8 +57,8 @@ type Rules struct {
 	Copies int
 	// Nodes are the allowed members; nil accepts all.
 	Nodes []string
-	// Complete requires every slot of a chain to be filled, as far as there are enough Nodes. A
-	// chain may then only have an undefined member if it already contains as many nodes as Nodes
+	// Complete forbids undefined members, unless there are too few nodes to fill the chain. So a
+	// chain may only have an undefined member if it already contains as many nodes as the field Nodes
 	// lists.
 	Complete bool
 }

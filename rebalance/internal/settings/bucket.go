@@ -98,8 +98,9 @@ func WrongBucketKeys(kind cluster.BucketKind, carrier any) (all []WrongKey) {
 	return all
 }
 
-// CheckBucket checks the settings of a bucket, and fills in defaults for the size, quota and
-// directory. Other unset settings stay empty, because they may still be learned from the engines.
+// CheckBucket checks the settings of a bucket, and fills in the defaults for the number of
+// vbuckets, the quota and the directory. It leaves the other unset settings empty. If engines
+// already have the bucket, the manager may later take those values from them: see [Learn].
 func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 	usual := WithDefaults(b)
 	b.VBuckets = usual.VBuckets

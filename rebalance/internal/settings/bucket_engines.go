@@ -16,12 +16,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// An engine doesn't remember a bucket's settings: the manager passes them at each start. This file
-// decides what happens if the store and the engines differ about a tracked setting.
+// An engine doesn't remember a bucket's settings, so the manager passes them each time the engine
+// starts. This file decides what happens if the store and the running engines disagree about a
+// setting for which [Setting].Tracked is true.
 //
-//	The store has no value  It is learned if all servers report the same one. Otherwise the operator
-//	                        must choose, and until then the setting is neither stored nor corrected.
-//	The store has a value   Engines are corrected. Those that can't be are reported.
+// If the store has a value, the manager changes the engines to match it, and reports those that it
+// can't change.
+//
+// If the store has no value, and all of the bucket's servers report the same one, the manager
+// stores that value. This is called learning the setting. If the servers disagree, the operator
+// must choose a value. Until then, the manager neither stores the setting nor changes it on the
+// engines.
 
 // Stats are the statistics of one engine's group "config".
 type Stats = map[string]string
@@ -71,11 +76,15 @@ func EngineParameters(b cluster.BucketConfig) string {
 	return text.String()
 }
 
-// CacheAges are the tombstone ages from which the manager chooses for a cache, unless the user has
-// set an age. The first is the default.
+// CacheAges are the periods for which the manager may let a cache keep its tombstones. A cache is
+// an ephemeral bucket that evicts documents when it is full. The first period is the default, and
+// the shorter ones are for a cache whose tombstones take up too much memory. None of them applies
+// if the user has set a tombstone age.
 var CacheAges = [...]time.Duration{24 * time.Hour, 4000 * time.Second, 500 * time.Second, 50 * time.Second, 10 * time.Second, time.Second}
 
-// ExtendedQuota is the quota that the manager briefly gives a cache whose replicas have filled it.
+// ExtendedQuota returns a memory quota that is a quarter higher. The manager briefly sets it on a
+// node where replicas have filled a cache (an ephemeral bucket that evicts documents), so that
+// replication into the node has paused.
 func ExtendedQuota(quota uint64) uint64 { return quota + quota/4 }
 
 // cacheAge returns an engine's tombstone age, or -1 if it has none or the bucket isn't a cache.
@@ -158,9 +167,13 @@ func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	return b
 }
 
-// TakeOver returns the complete settings of a new bucket. The argument reports comes from the
-// engines that already have the bucket, if any. A value in the argument asked overrides the
-// engines' value, unless the setting is immutable.
+// TakeOver returns the complete settings for a bucket that is new to the manager, but that some
+// engines may already have. The argument asked has the settings that the user has given, and
+// reports has those of such engines.
+//
+// A setting that the user hasn't given gets the value on which the engines agree. A setting that
+// the user has given overrides the engines' value. But if that setting is immutable, and no engine
+// has the given value, TakeOver returns an error.
 func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig, error) {
 	b := Learn(asked, reports)
 	for _, s := range tracked(b.Kind) {
@@ -175,9 +188,10 @@ func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig
 	return b, CheckChoice(cluster.BucketConfig{}, asked, reports)
 }
 
-// CheckChoice checks an edit that gives an immutable setting its first stored value. The arguments
-// before and after are the bucket's settings without and with the edit. CheckChoice returns an
-// error unless some engine already uses the chosen value.
+// CheckChoice checks an edit that chooses the value of an immutable setting for which the store has
+// no value yet. Running engines can't change such a setting, so CheckChoice returns an error unless
+// at least one engine already uses the chosen value. The arguments before and after are the
+// bucket's settings without and with the edit.
 func CheckChoice(before, after cluster.BucketConfig, reports Reports) error {
 	for _, s := range tracked(after.Kind) {
 		if !s.Changes && s.In(before) != s.In(after) && !s.isMetByAny(after, reports) {
@@ -193,11 +207,12 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 
 // Adopt replaces the settings in b, which come from an outdated store, with those that the engines
 // report. If the engines disagree on a setting, one of them has missed an edit, and there is no way
-// to tell which: the setting is then left for the operator to choose.
+// to tell which. The setting is then left for the operator to choose.
 //
-// Engines don't know whether the user or the manager has chosen a cache's tombstone age. So the
-// user's choice is published with the map, and the caller passes it in the argument chosenAge. Maps
-// that were published by releases before 0.9 don't have it.
+// The tombstone age of an ephemeral bucket is a special case. The manager may shorten that age by
+// itself (see [CacheAges]), so the engines' value doesn't show what the user has chosen. The user's
+// choice is therefore published with the bucket's map, and the caller passes it in the argument
+// chosenAge. It is empty if a release before 0.9 has published the map.
 func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) cluster.BucketConfig {
 	if b.Kind == cluster.Ephemeral {
 		b.TombstoneAge = cmp.Or(chosenAge, b.TombstoneAge, "default")
@@ -262,8 +277,10 @@ func Problemf(nodes []string, format string, args ...any) cluster.HealthProblem 
 	return cluster.HealthProblem{Kind: cluster.ProblemSettings, Nodes: nodes, Text: fmt.Sprintf(format, args...)}
 }
 
-// describeUnlearned describes a setting for which the store has no value, if restarting some engine
-// would change that engine's value.
+// describeUnlearned returns a warning about a setting for which the store has no value yet. A
+// restarted engine gets the default for such a setting, so there is only a warning if some engine
+// now runs with another value. The argument silent lists the servers that haven't reported their
+// settings.
 func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)

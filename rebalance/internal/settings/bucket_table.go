@@ -15,7 +15,9 @@ type Setting struct {
 	Name string
 	// Changes means that the setting can change after the bucket has been created.
 	Changes bool
-	// Tracked means that the setting is learned from the engines, and then compared with them.
+	// Tracked means that the manager watches the engines' value of the setting. If the store has no
+	// value, the manager takes it from the engines: see [Learn]. From then on, it checks that the
+	// engines' values match the stored one.
 	Tracked bool
 
 	// field is the setting's field in every struct that carries it.
@@ -66,8 +68,9 @@ var table = []Setting{
 	{
 		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
 		Changes: true, Tracked: true, values: lifetime{least: 60, words: choice{"default=259200"}},
-		// By default, engines would purge tombstones after a minute. A replica or a backup that is
-		// further behind would have to start from scratch.
+		// Left to themselves, engines purge the tombstones of an ephemeral bucket after a minute. A
+		// replica or a backup that is more than a minute behind would then have to start from scratch.
+		// So our default is a day.
 		ephemeral: &Setting{
 			initial: "default", key: PurgeAgeKey, values: lifetime{words: choice{"default=86400", "none=-1"}},
 		},

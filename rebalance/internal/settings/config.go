@@ -298,8 +298,9 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 	return nil
 }
 
-// checkAdvertised checks an address that only clients use, if there is one. Nothing else would
-// notice a mistake in it.
+// checkAdvertised checks the syntax of an address that is advertised to clients. An empty address
+// is valid. The manager never connects to such an address itself, so without this check, only the
+// clients would notice a mistake in it.
 func checkAdvertised(addr string) error {
 	if addr == "" {
 		return nil
@@ -392,7 +393,9 @@ type Live struct {
 	AutoFailover cluster.AutoFailoverSettings
 }
 
-// Commanded returns throttle if a command has set it, or nil if it equals the configured throttle.
+// Commanded tells whether the throttle in use comes from a command or from the configuration. It
+// returns its argument if that differs from the configured throttle, because a command must then
+// have set it. Otherwise it returns nil.
 func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 	if *throttle == l.Throttle {
 		return nil

@@ -24,9 +24,9 @@ import (
 // Name is the name of the process, and the key of the list in the store.
 const Name = "users"
 
-// Service changes the list of users, and delivers it to the nodes. Without a stored list it
-// delivers nothing, so that an empty store wipes no users. Its methods may be called from any
-// goroutine.
+// Service changes the list of users, and delivers it to the nodes. If the store has no list at all,
+// Service delivers nothing. Otherwise a manager that starts with an empty store would wipe the
+// users that the engines already have. Its methods may be called from any goroutine.
 type Service struct {
 	Stored  *catalog.Cached[List]
 	Members *catalog.Members
@@ -43,13 +43,16 @@ type Service struct {
 
 	mu    sync.Mutex
 	nodes map[string]delivery
-	// The field awaited is the latest revision of the list whose first delivery attempt has ended.
-	// A node that lacks a later revision doesn't count as behind, because the call that made that
-	// revision is still waiting for its delivery.
+	// The field awaited is the revision of the user list that every node is expected to have. A new
+	// revision is only recorded here once the first attempt to deliver it has ended. Until then, the
+	// call that made the change is still delivering it, so [Service.Behind] doesn't report the nodes
+	// that lack it.
 	awaited uint64
 }
 
-// delivery is the outcome of the last attempt for a node. instance identifies the agent's process.
+// delivery is the outcome of the last attempt to send the list of users to a node. The field
+// instance identifies the agent's process at that time, so that a restart of the agent can be
+// noticed.
 type delivery struct {
 	instance string
 	revision uint64
@@ -118,7 +121,9 @@ func (s *Service) Restore(ctx context.Context, saved cluster.SavedUsers) error {
 	return s.change(ctx, func(l List) (List, error) { return l.merge(accounts) })
 }
 
-// checkNew refuses a user that could not be delivered to the nodes.
+// checkNew returns an error if a user with this name can't be added. Agents install the users on
+// the engines, so every active node must have an agent. And the name must not be one with which the
+// manager or an agent logs in.
 func (s *Service) checkNew(name string) error {
 	for _, node := range s.Members.Active() {
 		if node.Agent == "" {
@@ -184,8 +189,9 @@ func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
 }
 
-// Behind returns the nodes that have not confirmed all completed changes, with the reasons. A
-// failed-over node only counts while it serves a bucket.
+// Behind returns the nodes that may have an outdated list of users, each with the reason. It
+// ignores a change to the list while the first attempt to deliver it is still running. A
+// failed-over node is only included while it serves a bucket.
 func (s *Service) Behind() map[string]string {
 	s.mu.Lock()
 	awaited := s.awaited
@@ -217,8 +223,10 @@ func (s *Service) Behind() map[string]string {
 	return behind
 }
 
-// behindLostList is [Service.Behind] for a store without a list. If an engine has users anyway, the
-// list was lost with an earlier store, and applications can't log in to nodes that joined later.
+// behindLostList computes the result of [Service.Behind] if the store has no list of users. If some
+// engine has users all the same, they come from an earlier store, whose list has been lost. The
+// manager then can't give those users to nodes that have joined since, so applications can't log in
+// there. behindLostList returns the active nodes that have no users.
 func (s *Service) behindLostList() (behind map[string]string) {
 	if !slices.ContainsFunc(s.Members.All(), func(n cluster.Node) bool { return s.Health.Node(n.Name).Machine.HasUsers }) {
 		return nil
@@ -250,8 +258,9 @@ func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	return nil
 }
 
-// deliverAll sends the list to the agents that may lack it. An agent that has restarted may have a
-// new engine.
+// deliverAll sends the list of users to each connected agent that isn't known to have the latest
+// revision. That includes an agent that has restarted since it got the list, because its engine may
+// have been replaced meanwhile.
 func (s *Service) deliverAll(ctx context.Context) {
 	var due []string
 	nodes := map[string]delivery{}
@@ -270,8 +279,8 @@ func (s *Service) deliverAll(ctx context.Context) {
 	_, _ = engineconn.Each(due, func(node string) (any, error) { return nil, s.deliver(ctx, node) }) // Behind reports the errors
 }
 
-// deliveryTimeout is the timeout for delivering the list to a node. It is shorter than the timeout
-// of the HTTP request that waits for the delivery.
+// deliveryTimeout limits the time for sending the list of users to one node. An HTTP request that
+// changes a user waits for that delivery, so this timeout is shorter than the request's own.
 const deliveryTimeout = 5 * time.Second
 
 func (s *Service) deliver(ctx context.Context, node string) error {
@@ -317,8 +326,9 @@ func (s *Service) lastTo(node string) delivery {
 	return s.nodes[node]
 }
 
-// Process returns the process that delivers the list to agents that were away, and repeats failed
-// deliveries.
+// Process returns the background process that keeps the nodes' lists of users up to date. It sends
+// the list to agents that have missed a change while they were disconnected, and retries deliveries
+// that have failed.
 func (s *Service) Process() actors.Process { return &process{service: s} }
 
 type process struct {

@@ -29,7 +29,8 @@ import (
 
 const (
 	queryTimeout = 30 * time.Second
-	// persistenceTimeout is longer than the 30 s after which engines give up by themselves.
+	// persistenceTimeout limits one request to wait for a seqno to be persisted. An engine gives up
+	// on such a request after 30 s and says so. This timeout is longer, so that we get that answer.
 	persistenceTimeout = 40 * time.Second
 )
 
@@ -55,10 +56,15 @@ type Part struct {
 	CannotFlush bool
 }
 
-// Copy is like [Reader.Stream] for a part of an active or a replica. Unless it fails, the stream
-// has the version of each key that was current at part.To, or a later one. It only lacks purged
-// tombstones, and the unreadable documents that some engines skip: see [SkipsUnreadable]. The
-// context only applies to the requests on the connection in the argument engine.
+// Copy is like [Reader.Stream], but is safe for a replica as well as an active, and streams the
+// changes that part describes.
+//
+// Unless it fails, the stream has each changed key in the version that was current at part.To, or
+// in a later one. There are two exceptions: purged tombstones are missing, and so are the
+// unreadable documents that some engines skip (see [SkipsUnreadable]).
+//
+// Copy uses the connection in the argument engine to wait for the copy's disk. ctx only applies to
+// that wait, and not to the stream.
 func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[mcbp.Frame, error] {
 	request := mcbp.StreamRequest{
 		VBucket: part.VB, Flags: mcbp.StreamFlagIgnorePurged,
@@ -162,9 +168,13 @@ func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, e
 	}
 }
 
-// readUnflushed reads a copy whose flushes fail, with an ordinary stream. The stream's cursor holds
-// back no more memory than the flusher's cursor already does. The engine is told not to drop the
-// cursor, so that it can't crash if the flushes succeed again.
+// readUnflushed reads a copy that the engine fails to write to disk. A disk-only stream would lack
+// the latest changes, so it uses an ordinary stream, which has a cursor in the engine's
+// checkpoints. That cursor costs no extra memory, because the stuck flusher keeps the checkpoints
+// in memory anyway.
+//
+// If the writes to disk succeed again, the engine might drop the cursor, which can crash a replica.
+// So readUnflushed tells the engine not to drop it.
 func (r *Reader) readUnflushed(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	if err := r.write(appendControl(nil, "supports_cursor_dropping", "false")); err != nil {
 		yield(nil, err)

@@ -32,5 +32,5 @@ func SkipsUnreadable(version string) bool {
 	return err == nil && major > 0 && slices.Compare([]int{major, minor, patch}, []int{7, 6, 4}) < 0
 }
 
-// SkipWarning describes the engines of [SkipsUnreadable].
+// SkipWarning is the warning for operators about engines for which [SkipsUnreadable] returns true.
 const SkipWarning = "engines before 7.6.4 silently leave documents out of moves and backups if they can't read them from disk"

@@ -14,7 +14,8 @@ const (
 	// gatherAfter is how many reads of a stream return without a delay, so that a short stream is
 	// never slowed down.
 	gatherAfter = 8
-	// Each later read waits for gatherSize bytes, but no longer than gatherTime.
+	// After the first gatherAfter reads, each read waits until gatherSize bytes have arrived, but no
+	// longer than gatherTime.
 	gatherSize = readSize / 2
 	gatherTime = 5 * time.Millisecond
 )
@@ -22,12 +23,15 @@ const (
 // gathering controls when a connection counts as readable.
 type gathering struct {
 	conn net.Conn
-	// reads counts the reads of the current stream.
+	// reads counts how often data has been read from the socket since the current stream was
+	// requested.
 	reads int
 	isOn  bool
 }
 
-// handleRead turns gathering on after a read that has got data, if the connection supports that.
+// handleRead is called after each read that has returned data. Once the stream has had more than
+// gatherAfter such reads, it tells the kernel to collect gatherSize bytes before waking the reader,
+// if the connection supports that.
 func (g *gathering) handleRead() {
 	if g.reads++; g.reads > gatherAfter && !g.isOn {
 		g.isOn = setLowWaterMark(g.socket(), gatherSize) == nil

@@ -28,7 +28,8 @@ const (
 	readSize = 64 << 10
 	// silenceTimeout is how long a stream may show no sign of life.
 	silenceTimeout = 30 * time.Second
-	// wakeInterval is how long a producer may be silent before it is woken.
+	// wakeInterval is how long a producer may be silent before the reader sends it a harmless
+	// request. An engine can get stuck until a request arrives: see [input].
 	wakeInterval = time.Second
 )
 
@@ -123,12 +124,14 @@ func appendControl(frames []byte, key, value string) []byte {
 	return mcbp.Control{Opaque: mcbp.Opaque{2}, Key: key, Value: value}.Append(frames)
 }
 
-// Stream requests a stream, and yields the successful response and then the stream's frames,
-// without the STREAM_END. Each frame is only valid until the next is yielded. If the node refuses
-// the request, the error wraps its [mcbp.Status].
+// Stream requests a stream. It yields the node's response to the request, and then the stream's
+// frames, except for the final STREAM_END. Each frame is only valid until the next is yielded. If
+// the node refuses the request, Stream only yields an error, which wraps the response's
+// [mcbp.Status].
 //
-// Stream is for actives: use [Reader.Copy] if the copy may be a replica. After a call of Stream or
-// Copy, neither may be called again unless [Reader.Idle] returns true.
+// Only use Stream for an active. If the copy may be a replica, use [Reader.Copy], because an
+// ordinary stream can crash a replica. After a call of Stream or Copy, neither may be called again
+// unless [Reader.Idle] returns true.
 func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte
@@ -169,8 +172,8 @@ func (r *Reader) write(frames []byte) error {
 	return err
 }
 
-// next reads one frame, and returns it if it is for the caller. The error is io.EOF once everything
-// has arrived.
+// next reads one frame and returns it. It handles NOOPs and the responses to control messages
+// itself, and returns a nil frame for them. The error is io.EOF if the stream has ended normally.
 func (r *Reader) next(deadline time.Time) (mcbp.Frame, error) {
 	f, err := r.read(deadline)
 	switch {

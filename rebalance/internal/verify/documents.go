@@ -12,9 +12,11 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// Rev is the document's revision, which is only read for the sake of managers of earlier
-	// releases. Healthy copies can have different revisions: when an engine prepares a durable
-	// delete, it raises the revision in the active's memory, and an abort doesn't undo that.
+	// Rev is the document's revision. [Compare] ignores it, and it is only filled in for the sake of
+	// managers of earlier releases.
+	//
+	// Revisions can differ between healthy copies. When an engine prepares a durable delete, it
+	// raises the revision in the active's memory, and aborting the delete doesn't undo that.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
 	// Value is a hash of the document's value, or the hash of an empty value if values are not
@@ -25,7 +27,7 @@ type Document struct {
 // Exists reports whether d is a document, rather than a deletion or the zero value.
 func (d Document) Exists() bool { return d.Seqno != 0 && !d.Deleted }
 
-// Difference is a document that is not the same in both copies.
+// Difference describes a document that differs between the active and the replica of a vbucket.
 type Difference struct {
 	// Active and Replica are the two versions. One is zero if that copy lacks the document, or only
 	// has a version that the other copy has replaced.
@@ -37,12 +39,13 @@ func (d Difference) Key() string { return cmp.Or(d.Active.Key, d.Replica.Key) }
 
 func (d Difference) seqno() uint64 { return max(d.Active.Seqno, d.Replica.Seqno) }
 
-// Documents are the documents of one copy, in the order of their seqnos. A document can appear
-// again in a later version.
+// Documents is a stream of the documents in one copy of a vbucket, in the order of their seqnos.
+// The same key can appear more than once, with its later version further on in the stream.
 type Documents struct {
 	All iter.Seq2[Document, error]
-	// End is the copy's last seqno when it was read. Later changes in the other copy may simply not
-	// have arrived yet.
+	// End is the copy's high seqno at the time when it was read. If the other copy in a comparison
+	// has a change with a higher seqno, that is no difference: the change may simply not have reached
+	// this copy yet.
 	End uint64
 }
 

@@ -16,14 +16,15 @@ import (
 // Expiries are the facts that may explain why a document has different expiries.
 type Expiries struct {
 	Now time.Time
-	// Skew is how far the nodes' clocks are apart.
+	// Skew is the measured difference between the clocks of the nodes whose copies are compared.
 	Skew   time.Duration
 	Limits maxttl.Limits
 }
 
-// clockResolution allows for the fact that engines count in whole seconds. Rounding can add one
-// second to the difference between two expiries. It can also hide two seconds of skew, because the
-// skew is measured by reading two clocks.
+// clockResolution is the margin that is added to the measured skew of two engines' clocks, because
+// engines count in whole seconds. One second is for the rounding of the two expiries that are
+// compared. Two more are for the skew itself, which is computed from two rounded clock readings,
+// and so may be that much larger than measured.
 const clockResolution = 3 * time.Second
 
 // maxStall is how many seconds an engine's clock may be behind when the engine applies a maximum
@@ -36,10 +37,12 @@ func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Second
 
 func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
 
-// explain reports whether a difference can occur between healthy copies. For that, the two versions
-// must differ only in their expiries, and one of three things must hold: the two expiries are as
-// close as the clocks are, both have passed, or the earlier expiry is no earlier than the
-// collection's maximum TTL would make it.
+// explain reports whether d is a difference that can occur between healthy copies. The two versions
+// must differ only in their expiries, and one of the following must hold:
+//   - The expiries are no further apart than the nodes' clocks may be.
+//   - Both expiries are in the past.
+//   - The collection's maximum TTL can account for the earlier expiry. That is so if the document
+//     doesn't expire before that TTL has passed, counted from when it was written.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
 		return false

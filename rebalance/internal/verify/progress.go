@@ -88,7 +88,8 @@ func NewProgress(stallTimeout time.Duration) *Progress {
 	return &Progress{stallTimeout: stallTimeout, replicas: map[Replica]*replica{}}
 }
 
-// Add evaluates a poll, and reports whether another one is needed.
+// Add updates the verdicts on the replicas with the nodes' reports in l. It returns true if the
+// caller should poll the nodes again, because some verdict isn't final yet.
 func (p *Progress) Add(l Poll, now time.Time) (again bool) {
 	wanted := map[Replica]bool{}
 	for vb, chain := range l.Map {

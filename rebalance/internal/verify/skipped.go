@@ -4,8 +4,11 @@ import "iter"
 
 // CheckKeys finds the documents that an engine has left out of a copy's stream, because it couldn't
 // read them. The argument docs is that stream, and the argument keys is a stream of only the keys
-// of the same copy. The argument earlier is as in [Compare]: a document only counts as skipped if
-// two readings agree.
+// of the same copy.
+//
+// As with [Compare], the caller checks twice, and passes the first result in the argument earlier,
+// which is nil the first time. The second call only returns the documents that were missing both
+// times.
 func CheckKeys(docs, keys Documents, earlier *Result) (Result, error) {
 	found, read := newTally(earlier), 0
 	err := MatchKeys(docs.All, keys.All, docs.End, func(key Document, isSkipped bool) {
@@ -31,12 +34,16 @@ func (d Documents) Keys() Documents {
 }
 
 // MatchKeys compares two streams of the same copy: one of its documents, and one of only its keys.
-// The engine reads no values for the second stream, so it has no reason to leave a key out.
-// MatchKeys calls the function each for every key. It reports the key as skipped if the stream of
-// documents lacks that version, although its seqno is at most the argument end.
+// The engine reads no values for the second stream, so a damaged value can't make it leave a key
+// out.
 //
-// The stream of documents is started first. That makes it rare for a version that is replaced
-// meanwhile to be missing from only that stream.
+// MatchKeys calls the function each for every entry in the stream of keys. It passes isSkipped as
+// true if the stream of documents lacks that entry's seqno. Seqnos above the argument end never
+// count as skipped.
+//
+// If a client replaces a document between the starts of the two streams, the later stream may lack
+// the old version. MatchKeys starts the stream of documents first, so that such a version rarely
+// looks skipped.
 func MatchKeys(docs, keys iter.Seq2[Document, error], end uint64, each func(key Document, isSkipped bool)) error {
 	next, stop := iter.Pull2(docs)
 	defer stop()

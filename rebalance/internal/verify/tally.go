@@ -32,16 +32,21 @@ type Result struct {
 	// Truncated means that there were too many differences to remember. More documents may then
 	// differ than Differing says, even if Differing is 0.
 	Truncated bool
-	// Sample has some of the differences, sorted by seqno. Under heavy writes, it may have none.
+	// Sample has the details of some of the differences, sorted by seqno. It may be empty even if
+	// Differing isn't 0: if clients write a lot, it can fill up with differences that are resolved
+	// later in the comparison.
 	Sample []Difference
 
-	// ActiveExpiresFirst means that some document expires earlier in the active than in the
-	// replica, and ReplicaExpiresFirst means the opposite. OtherFields means that some document
-	// differs in more than its expiry. If the result is truncated, these three fields also cover
-	// the differences that were only seen once.
+	// ActiveExpiresFirst means that some document expires earlier in the active than in the replica,
+	// and ReplicaExpiresFirst means the opposite. OtherFields means that some document differs in
+	// more than its expiry.
+	//
+	// If Truncated is true, these three fields also cover the differences that there was no room to
+	// remember, although no second comparison has confirmed those.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
-	// ActiveExpiry is the first Unix time at which a document expires earlier in the active than in
-	// the replica, or 0 if there is none. ReplicaExpiry is the same for the replica.
+	// ActiveExpiry is about the documents that expire earlier in the active than in the replica. It
+	// is the Unix time at which the first of them expires in the active, or 0 if there are no such
+	// documents. ReplicaExpiry is the same with the two copies exchanged.
 	ActiveExpiry, ReplicaExpiry int64
 
 	// The field open has the unresolved differences, by the hash of the document's key. The field
@@ -67,15 +72,17 @@ const (
 	kinds
 )
 
-// mark is the compact summary that a comparison keeps of each [Difference].
+// mark holds the few facts that a comparison remembers about every [Difference]. The full
+// Difference is only kept for a sample, to save memory.
 type mark struct {
 	seqno uint64
-	// expiry is the earlier of the two copies' expiries, or 0 if other fields differ too.
+	// expiry is only set if the two versions differ in nothing but their expiries. It is then the
+	// earlier of the two.
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
-	// lacking is the copy that doesn't have the version with this seqno, or 0 if both copies have
-	// it.
+	// lacking says which copy, the active or the replica, lacks the version of the document that has
+	// the seqno in this mark. It is 0 if both copies have a version with that seqno.
 	lacking side
 }
 
@@ -102,9 +109,11 @@ func markOf(d Difference) mark {
 
 var keySeed = maphash.MakeSeed()
 
-// tally has the differences that a comparison has seen so far.
+// tally collects the differences that a running comparison has found, and that no later version of
+// the document has resolved so far.
 type tally struct {
-	// earlier is the comparison that this one checks, if any.
+	// earlier is the result of the previous comparison of the same copies, whose differences this
+	// comparison is to confirm. It is nil in the first comparison.
 	earlier *Result
 
 	open     map[uint64]mark
@@ -121,7 +130,9 @@ func newTally(earlier *Result) *tally {
 	return t
 }
 
-// take removes and returns what is known about a document's earlier versions.
+// take removes the difference that is recorded for a key, and returns it. It is called when a
+// stream yields that key again, which supersedes the recorded difference. The results are zero if
+// nothing is recorded. The Difference is also zero if it wasn't part of the sample.
 func (t *tally) take(key string) (mark, Difference) {
 	hash := maphash.String(keySeed, key)
 	m, isOpen := t.open[hash]
@@ -150,10 +161,13 @@ func (t *tally) add(m mark, d Difference) {
 	}
 }
 
-// isSuspect reports whether a difference has to be remembered. In the first comparison, every
-// difference does. In a later one, the earlier comparison must have seen the same difference. A
-// difference in an older version of that document counts too: the later version may still follow in
-// the stream, or it may be a tombstone that has been purged since.
+// isSuspect reports whether the difference m has to be remembered. The argument hash identifies the
+// document's key. The first comparison remembers all differences. A later comparison only remembers
+// those that the previous one has seen too.
+//
+// It also remembers a difference at a lower seqno than the one that the previous comparison saw for
+// this key. The version with the higher seqno may still follow in the stream, or it may have been a
+// tombstone that has been purged since.
 func (t *tally) isSuspect(hash uint64, m mark) bool {
 	if t.earlier == nil {
 		return true

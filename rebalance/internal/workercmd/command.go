@@ -37,10 +37,13 @@ type Ahead struct {
 
 // Token is the fencing token of a [Change].
 type Token struct {
-	// Epoch is taken from the store by each rebalance and janitor run.
+	// Epoch identifies the operation that sends the change. Each rebalance and each janitor run gets
+	// a new, higher epoch from the store, so that a worker can refuse the changes of an older
+	// operation.
 	Epoch uint64 `json:"epoch"`
-	// Owner controls the vbucket's stream until the stream is released. If Owner is empty, the
-	// replication manager controls the stream.
+	// Owner names who is responsible for the streams that the command opens. Until that owner sends
+	// [Release], only the owner may reopen such a stream. If Owner is empty, the node's replication
+	// manager is responsible, and reopens the streams by itself after a crash.
 	Owner string `json:"owner"`
 	// Load, if set, identifies the incarnation of the bucket that the command relies on, as in
 	// [Copies].Load. On any other incarnation, the worker refuses to set states or admit clients.
@@ -104,17 +107,22 @@ type CopyState struct {
 type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
-	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. If Resume is
-	// false, a rollback is allowed on a connection that has already refused one. That is safe
-	// because the manager has compared the copies since the refusal.
+	// Resume forbids rollbacks: a stream that would roll its copy back fails with a
+	// *dcp.RollbackRefused. The manager then compares the copies, and may send the command again with
+	// Resume set to false.
+	//
+	// That allows the rollback, but only on the connection on which it was refused. If that
+	// connection has been lost since, the producer may have lost more data, so the manager's
+	// comparison may be out of date.
 	Resume bool `json:"resume,omitempty"`
 	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then
 	// are opened in the background, and don't count as a failure. Agents of earlier releases ignore
 	// it.
 	Patience time.Duration `json:"patience,omitempty"`
-	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Streams that
-	// are still not connected then fail with a *dcp.NotConnectedError, and are opened in the
-	// background. Agents of earlier releases ignore this field.
+	// ConnectTimeout, unless 0, is how long to wait for the connection to a producer if Resume is
+	// set. If a stream has no connection by then, the command reports a *dcp.NotConnectedError for
+	// it, but the worker keeps trying to open it in the background. Agents of earlier releases ignore
+	// this field.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
@@ -125,11 +133,13 @@ type EndStreams struct {
 	Producers []string `json:"producers"`
 }
 
-// EnableTraffic admits clients. Until then a restarted engine refuses their writes, but not their
-// reads, deletes and touches.
+// EnableTraffic lets clients use the bucket on the node. Until a restarted engine gets this
+// command, it refuses clients' writes. However, it already executes their reads, deletes and
+// touches.
 type EnableTraffic struct{ Token }
 
-// Release hands the owner's vbuckets back to the replication manager.
+// Release says that the token's Owner has finished with its streams. From then on, the node's
+// replication manager is responsible for them again, and reopens them after a crash.
 type Release struct{ Token }
 
 func (c SetState) String() string {
@@ -176,8 +186,9 @@ type Prepare struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// EndReplications ends the replications into a node that no longer has any copies. It needs no
-// epoch, since such a node is not prepared again.
+// EndReplications ends the replications into a node that no longer has any copies. Unlike a
+// [Change], it has no epoch: such a node gets no further [Prepare], so its worker would refuse the
+// current epoch.
 type EndReplications struct{}
 
 // Expel makes the node's own engine close its streams to the consumers whose agents can't be
@@ -201,7 +212,7 @@ func (c Expel) String() string {
 	return "the end of the takeovers by " + strings.Join(c.Consumers, ", ")
 }
 
-// Reads are answered at any time, in any epoch.
+// These commands only read. A worker answers them at any time, whichever epoch it is prepared for.
 type (
 	// ReadSeqno is answered with [Seqnos].
 	ReadSeqno struct {
@@ -255,7 +266,9 @@ type Seqnos struct {
 	Durable DurablePosition `json:"durable,omitzero"`
 }
 
-// DurablePosition changes whenever an active acknowledges a durable write, or loses its history.
+// DurablePosition is a copy's UUID, and the seqnos of its last prepared and last completed durable
+// writes. If two readings of an active are equal, the active has neither acknowledged a durable
+// write nor lost its history in between.
 type DurablePosition struct {
 	UUID      uint64 `json:"uuid"`
 	Prepared  uint64 `json:"prepared"`
@@ -268,8 +281,10 @@ type Persisted struct {
 	Again bool `json:"again"`
 }
 
-// Backfill is a producer's report on a stream. Status is the status as the engine reports it. Items
-// is an estimate, and only valid with some statuses.
+// Backfill is the answer to [ReadBackfill]. Status is the state of the stream, in the producer's
+// own words. Items estimates how many items the producer still has to send. It is only meaningful
+// if Status shows a live stream, because the producer also reports 0 for a stream that doesn't
+// exist.
 type Backfill struct {
 	Status string `json:"status"`
 	Items  uint64 `json:"items"`
@@ -290,8 +305,8 @@ type Digest struct {
 type History struct {
 	// Entries has the newest branch first.
 	Entries []kv.FailoverEntry `json:"entries"`
-	// High and HighPrepared were read after the log. They are 0 if the engine doesn't report them
-	// for this copy.
+	// High and HighPrepared are the copy's high seqno and high prepared seqno. They were read after
+	// the failover log, and are 0 if the engine doesn't report them for this copy.
 	High         uint64 `json:"high,omitempty"`
 	HighPrepared uint64 `json:"high_prepared,omitempty"`
 	// Load is as in [Copies].
@@ -309,8 +324,9 @@ type Replication struct {
 	RetryAt time.Time `json:"retry_at,omitzero"`
 }
 
-// Copies are all copies of a bucket on a node, and their streams. Equal answers may share their
-// maps, so clone a map to change it.
+// Copies is the answer to [Query]. It describes all copies of a bucket on a node, and their
+// streams. Successive answers with the same content may share the Go maps in their fields, so clone
+// such a map before you change it.
 type Copies struct {
 	Copies map[uint16]Copy `json:"copies"`
 	// Streams lists the streams that are up, and Wanted those that should be up. Both map a vbucket
@@ -371,9 +387,12 @@ type Copy struct {
 }
 
 // LastDurable returns the seqno up to which the copy may have durable writes. This is normally
-// HighPrepared. The exception is a copy that has received the commit or abort of a durable write
-// before it has acknowledged that write. Such a copy is waiting for its disk, as a replica does
-// after a backfill, and any of its changes may be durable.
+// HighPrepared.
+//
+// But HighPrepared lags while a copy is waiting for its disk, as a replica does after a backfill.
+// Such a copy can be recognised because it has received the commit or abort of a durable write
+// beyond HighPrepared, and hasn't persisted everything. Any of its changes may be durable then, so
+// the result is at least Complete.
 func (c Copy) LastDurable() uint64 {
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)

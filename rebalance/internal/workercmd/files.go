@@ -7,8 +7,9 @@ import "github.com/shearpin/shearpin/dcp/kv"
 type ReleaseFiles struct {
 	Token
 	VB uint16 `json:"vb"`
-	// If MaxBytes isn't 0, the command also checks the file of the node's own copy. It fails if
-	// that file is larger than MaxBytes, or can't be copied for another reason.
+	// If MaxBytes isn't 0, the command also checks whether another node could download the vbucket's
+	// data file from this node. It fails if that file is larger than MaxBytes, or is unfit to be
+	// copied for another reason.
 	MaxBytes uint64 `json:"max_bytes,omitempty"`
 }
 
@@ -39,8 +40,9 @@ type Download struct {
 	// download has failed.
 	Bytes  uint64 `json:"bytes,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Received counts the bytes of all of the bucket's downloads on the node, which is the only
-	// sign of progress that engines give. It is only set after a wait has timed out.
+	// Received is the number of bytes that the node has received for all of the bucket's downloads
+	// together. Engines give no sign of progress for a single download. Received is only set if the
+	// worker has stopped waiting and answers that the download is still running or queued.
 	Received uint64 `json:"received,omitempty"`
 }
 

@@ -27,9 +27,11 @@ type Scope int
 const (
 	// WholeBucket commands are ordered with all others.
 	WholeBucket Scope = iota
-	// OneVBucket commands are ordered with other commands for the vbucket in their VB field.
+	// OneVBucket is the scope of commands that only affect the vbucket in their VB field. Such a
+	// change waits for earlier changes to that vbucket, but not for changes to other vbuckets.
 	OneVBucket
-	// Unordered commands are not part of a move.
+	// Unordered is the scope of commands that needn't run in any particular order relative to others,
+	// because they aren't steps of a vbucket's move.
 	Unordered
 )
 
@@ -84,9 +86,10 @@ func ScopeOf(c Command) (scope Scope, vb uint16) {
 type Limits struct {
 	// State is for changing a copy's state, Query for reads.
 	State, Query time.Duration
-	// Grace is how long commands of an older epoch may take to finish.
+	// Grace is how long a worker that gets a [Prepare] waits for the running commands of older
+	// epochs. After that, it resets its connections to the node, which makes those commands fail.
 	Grace time.Duration
-	// Replication are the replications' own limits.
+	// Replication has the timeouts that the DCP replications into the node apply themselves.
 	Replication dcp.Limits
 }
 

@@ -25,8 +25,9 @@ type Workers interface {
 	// Limit returns a worker's timeout for a command, 0 for none.
 	Limit(c Command) time.Duration
 
-	// Count sets the vbuckets whose traffic to a node counts as move traffic. Carried returns the
-	// total in bytes, which never decreases.
+	// Count sets the vbuckets of a bucket that are being moved to a node. The replication traffic of
+	// these vbuckets into that node then counts as move traffic. Carried returns the total move
+	// traffic in bytes, which never decreases.
 	Count(bucket, node string, vbs []uint16)
 	// CountNothing stops counting move traffic.
 	CountNothing()
@@ -37,8 +38,10 @@ type Workers interface {
 // writes to the active. For a vbucket without an entry, that seqno is unknown.
 type Confirmed map[uint16]uint64
 
-// Block identifies the copies on which a failover has blocked writes. It uses the ID of the
-// bucket's incarnation, and the copies' UUIDs as a fallback if the incarnation has no ID.
+// Block records the copies on a node on which a failover has stopped writes, so that writes are
+// only allowed again if the engine hasn't restarted meanwhile. Load identifies the bucket's
+// incarnation, as in [Copies].Load. UUIDs has each copy's UUID, which reveals a crash of the engine
+// even if Load is empty.
 type Block struct {
 	Load  string
 	UUIDs map[uint16]uint64

@@ -102,12 +102,14 @@ func (c *client) do(request call) error {
 	return err
 }
 
-// each queries all members concurrently, and yields their answers as they arrive, until ctx ends.
+// each calls ask for all members concurrently, and yields their answers as they arrive, until ctx
+// ends.
 //
-// The requests keep running when ctx ends, and have the timeout of a lease renewal instead. The
-// reason is that a renewal returns at the first answer, and cancelling a request closes that
-// member's renewal stream. A member that is only a little slower than the others would have to open
-// a new stream every time.
+// The requests themselves don't use ctx. They keep running after the caller has stopped listening,
+// with the timeout of a lease renewal. This is for the sake of lease renewals, whose caller stops
+// at the first success. Cancelling the other requests would close those members' renewal streams,
+// so a member that is only a little slower than the others would need a new stream for every
+// renewal.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
@@ -239,8 +241,11 @@ func (c *client) Revoke(ctx context.Context, lease int64) error {
 	})
 }
 
-// refusal returns an error if err shows that etcd would also reject a retry of the write, and nil
-// otherwise. Note that the write that exhausts etcd's space is applied despite its error.
+// refusal classifies the error of a write. If etcd is out of space or the request is too large, a
+// retry would fail too, and refusal returns the error to report. For other errors it returns nil.
+//
+// A refusal for lack of space doesn't prove that nothing was written: etcd applies the write that
+// uses up its space, but still answers it with that error.
 func refusal(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):

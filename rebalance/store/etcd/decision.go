@@ -15,8 +15,9 @@ type attempt struct {
 
 // answer is etcd's response to an attempt.
 type answer struct {
-	// held means that the conditions held, so everything was written. Otherwise leader and head are
-	// the current values in etcd.
+	// The field held is true if the transaction's conditions were met, so that etcd has applied all
+	// its writes. If they weren't met, the fields leader and head have the values that the leader key
+	// and the head key now have in etcd.
 	held         bool
 	leader, head string
 	// refused means that etcd has rejected the request, because the request is too large or because

@@ -22,16 +22,20 @@ import (
 //	leader        the manager that has the store, in JSON; it has a lease
 //	standbys/ID   a standby, in JSON; it has a lease
 //	retired/ID    "retired", for the [Profile].ID of a manager that must not lead; since 0.8
-//	strays/ID     like standbys/ID, for a retired manager, so that no release counts it; since 0.8
+//	strays/ID     like standbys/ID, for a retired manager that is still running; since 0.8
 //	head          the last revision, and a random text for each commit: "17 5MX2…"
 //	entries/KEY   revision and value of an entry: "12 {…}", or "12z " and the compressed value
 //
-// Restoring a snapshot of etcd has the same effect as restoring a plain copy of a store's file: the
-// entries go back to older values, and nothing marks them as outdated. Restoring the other keys
-// does no harm. The keys with a lease expire, because no manager renews them. A leader that is
-// still running can't commit, because each commit requires the head key to have the value that this
-// leader last saw. Any retired IDs that the snapshot lacks are recorded again by the managers, from
-// their profiles.
+// Retired managers have their own prefix so that no leader, of any release, counts them as
+// standbys.
+//
+// Restoring a snapshot of etcd has the same effect as replacing a store's file with an older copy:
+// the entries go back to older values, and nothing marks them as outdated. It does no harm that the
+// other keys go back too:
+//   - The keys with a lease expire, because no manager renews them.
+//   - A leader that is still running can't commit, because each commit requires the head key to
+//     have the value that this leader last saw.
+//   - If the snapshot lacks some retired IDs, the managers record them again from their profiles.
 const (
 	leaderKey  = "leader"
 	headKey    = "head"
@@ -111,8 +115,10 @@ func (d *disk) read(from, before string) (page []pair, err error) {
 	return page, err
 }
 
-// Commit implements [store.Disk]. If an answer is lost, the transaction is repeated, and its
-// conditions show whether it was already applied.
+// Commit implements [store.Disk]. If etcd's answer is lost, Commit sends the transaction again. It
+// can't be applied twice, because it changes the head key, and requires that key to have its
+// previous value. If the repetition finds this commit's own value in the head key, the first try
+// has succeeded.
 func (d *disk) Commit(changes []store.Change) error {
 	try := attempt{leader: d.leader, last: d.head, next: fmt.Sprintf("%d %s", changes[len(changes)-1].Revision, rand.Text())}
 	conditions := []pair{{d.prefix + leaderKey, try.leader}, {d.prefix + headKey, try.last}}
@@ -172,8 +178,8 @@ func (d *disk) Close() error {
 }
 
 // Compressors are pooled, because creating one takes longer than compressing a vbucket map. Maps
-// are written many times a second, so the fast level is used for all values that would fit into a
-// request even without compression.
+// are written many times a second, so the quick compressors are normally used. The thorough ones
+// are only for values above hugeValue, which might not fit into a request otherwise.
 var (
 	quick    = compressors(flate.BestSpeed)
 	thorough = compressors(flate.DefaultCompression)

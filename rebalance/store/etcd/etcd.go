@@ -218,8 +218,9 @@ func (w *waiter) report(now Wait) {
 	}
 }
 
-// elect returns the current leader. If there is none, it tries to make this manager the leader,
-// unless this manager is unfit and other standbys still have time to go first.
+// elect returns the value of the leader key, which identifies the current leader. If there is no
+// leader, it tries to make this manager the leader. But an unfit manager first gives the other
+// standbys a chance: it returns "" until there has been no leader for [unfitDelay].
 func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {
@@ -269,8 +270,8 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 	if err != nil {
 		return "", err
 	}
-	// If the grant was slow, renew the lease first. Otherwise an equally slow write could use up
-	// the rest of it.
+	// If etcd was slow to grant the lease, much of the lease's time may have passed already. Renew it
+	// first, or it could expire during an equally slow write of the leader key.
 	if now := timing.BootTime(); now.Sub(sent) > renewInterval {
 		err := w.timeouts.runRenewal(ctx, func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, w.candidate.id) })
 		if err != nil {

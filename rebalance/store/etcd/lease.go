@@ -92,9 +92,10 @@ func (l *lease) keepAlive() {
 	}
 }
 
-// retry calls f until f reports that it is done. The argument run gives each call its timeout. If
-// our deadline for the lease passes first, or requestTimeout expires, retry declares the lease
-// lost.
+// retry calls f until f reports that it is done. Each call goes through the function run, which
+// gives it a timeout. retry gives up if the lease runs out by our own clock, or if f still isn't
+// done after requestTimeout. In both cases it declares the lease lost, which ends this manager's
+// time as the leader.
 func (l *lease) retry(run runner, f func(ctx context.Context) (done bool, err error)) error {
 	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {

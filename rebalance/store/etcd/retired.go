@@ -28,9 +28,11 @@ type Profile struct {
 	Settings string
 	// Managers is the number of managers that the cluster should have, or 0 if that is unknown.
 	Managers int
-	// URLs are the URLs of those managers, if they are known. If a manager is missing, the leader
-	// uses them to find out which machine it belongs on. That machine can still get permission to
-	// stop, since stopping it takes no further manager away. Since 1.2.
+	// URLs are the URLs of all managers that the cluster should have, if they are known. Since 1.2.
+	//
+	// The leader uses them when a machine asks for permission to stop while a manager is missing. If
+	// the missing manager belongs on that very machine, the machine can still get permission, because
+	// stopping it takes no further manager away.
 	URLs []string
 	// Expiring describes the manager's certificates that expire soon. While the manager is a
 	// standby, it is published as [Standby].Expiring, for the leader to report. Since 1.3.

@@ -46,13 +46,17 @@ func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all
 	return all, err
 }
 
-// Fitness returns the result of [Options.Fitness], or nil if that isn't set. An unfit leader that
-// has never reached an agent steps down sooner.
+// Fitness returns the result of [Options.Fitness], or nil if that isn't set. The leader uses it
+// when it can't reach any agent, to decide how soon to step down in favour of a standby: see
+// [store.Shared]. If it has never reached an agent, it steps down sooner if Fitness returns an
+// error.
 func (s *Store) Fitness() error { return s.options.Fitness() }
 
-// Managers returns [Profile].Managers, the number of managers that the cluster should have. While
-// fewer are running, the leader doesn't raise the store's format for bucket settings. A missing
-// manager may have an older release, which couldn't open the store afterwards.
+// Managers returns [Profile].Managers, the number of managers that the cluster should have.
+//
+// While fewer are running, the leader refuses to store the first bucket setting that needs
+// [store.Buckets.RequireBucketSettings]. That would lock releases before 0.8 out of the store, and
+// a missing manager may still run such a release.
 func (s *Store) Managers() int { return s.options.Profile().Managers }
 
 // URLs returns this manager's [Options].URL, and [Profile].URLs.
@@ -65,9 +69,9 @@ type announcement struct {
 	stored *Standby // nil until it is stored in etcd
 }
 
-// announce registers this manager in etcd, so that the leader can see it. The argument under is
-// standbysKey, or straysKey if this manager is retired. Until this succeeds, the leader reports the
-// standby as missing.
+// announce registers this manager in etcd as a standby. Until that has succeeded, the leader
+// reports the standby as missing. The argument under is the prefix of the key to write:
+// standbysKey, or straysKey if this manager is retired.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
 	standby.ID, standby.Settings, standby.Expiring = profile.ID, profile.Settings, profile.Expiring
@@ -82,9 +86,11 @@ func (w *waiter) announce(ctx context.Context, under string, profile Profile, un
 	}
 }
 
-// storeAnnouncement keeps the announcement's lease alive, and writes the announcement if it has
-// changed. It renews the lease after each step, because if etcd's disks are slow, two steps can
-// take longer than the lease lasts.
+// storeAnnouncement writes the key that announces this standby, if its content has changed, and
+// keeps the key's lease alive. If there is no lease yet, or it has expired, it gets a new one.
+//
+// It renews the lease both after getting it and after writing the key. If etcd's disks are slow,
+// those two requests together can take longer than the lease lasts.
 func (w *waiter) storeAnnouncement(ctx context.Context, under string, standby Standby) error {
 	a := &w.announcement
 	renew := func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, a.lease) }

@@ -18,8 +18,10 @@ const (
 
 // timeouts adapts the timeout of calls to etcd's speed. A short timeout lets the client move on
 // quickly from a member that hangs. But if etcd's disks are slow, no member can answer that
-// quickly, so the timeout must grow. Safety doesn't depend on the timeout, because we count the
-// lease from when its renewal was sent.
+// quickly, so the timeout must grow.
+//
+// A long timeout can't make us lead for longer than etcd keeps our lease. We count the lease's time
+// from when a renewal was sent, however late the answer arrives.
 type timeouts struct {
 	// waited is the longest recent call, including those that failed or timed out. answered is the
 	// longest recent call that succeeded.
@@ -29,7 +31,8 @@ type timeouts struct {
 // runner is [timeouts.run] or [timeouts.runRenewal].
 type runner func(ctx context.Context, call func(ctx context.Context) error) error
 
-// run runs a call with a timeout of twice the longest recent call.
+// run runs a call with a timeout. The timeout is twice as long as the slowest recent call took, but
+// at least callTimeout and at most maxCallTimeout.
 func (t *timeouts) run(ctx context.Context, call func(ctx context.Context) error) error {
 	return t.runWithin(ctx, t.waited.timeout(), call)
 }

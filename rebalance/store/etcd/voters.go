@@ -44,9 +44,10 @@ func (c *client) Voters(ctx context.Context) (voters []store.Voter, _ error) {
 	return voters, nil
 }
 
-// answersDirectly reports whether a member answers at the client URL that it advertises. This
-// reaches members that are not among the configured endpoints. A member that is among them, but
-// didn't answer there, gets a second try.
+// answersDirectly connects to a member at the client URL that the member advertises, and reports
+// whether it answers. [client.Voters] calls it for each member that hasn't answered through the
+// configured endpoints. Either the member isn't among those endpoints, or it is and gets a second
+// chance this way.
 func (c *client) answersDirectly(ctx context.Context, listed *pb.Member) bool {
 	if len(listed.GetClientURLs()) == 0 { // it has never started
 		return false

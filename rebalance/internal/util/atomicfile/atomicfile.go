@@ -96,7 +96,8 @@ func removeStale(path string) {
 	}
 }
 
-// Rename moves a file or directory whose content is on the disk already.
+// Rename renames a file or directory, and flushes the parent directories, so that the new name
+// survives a power cut. It doesn't flush the content, which must be on the disk already.
 func Rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err

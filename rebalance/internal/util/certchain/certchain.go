@@ -15,10 +15,14 @@ import (
 // Notice is how long before its expiry a certificate causes a warning.
 const Notice = 14 * 24 * time.Hour
 
-// FirstToExpire returns the certificate after whose expiry none of the chains is valid. The chains
-// are alternatives for one leaf, each with the leaf first, and there must be at least one. If
-// several certificates of a chain expire together, the result is the one closest to the root,
-// because that one has to be replaced first.
+// FirstToExpire returns the certificate whose expiry ends the validity of a leaf certificate. The
+// argument has the alternative chains for that leaf, each with the leaf first, and must not be
+// empty.
+//
+// A chain is valid until its first certificate expires, and the leaf is valid as long as any chain
+// is. So the result is the first certificate to expire in the chain that lasts longest. If several
+// certificates of that chain expire together, the result is the one closest to the root, because
+// that one has to be replaced first.
 func FirstToExpire(chains [][]*x509.Certificate) *x509.Certificate {
 	var firsts []*x509.Certificate
 	for _, chain := range chains {
@@ -35,9 +39,12 @@ func ByExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter
 // maxSteps bounds the search for chains, whose number grows quickly if CAs have signed each other.
 const maxSteps = 100
 
-// Build returns the chains by which a peer could verify the first certificate in presented, whether
-// or not they have expired. The chains end with a certificate in trusted. If no chain does, the
-// peer must have other CAs, and the chains go as far as the presented certificates do.
+// Build returns the chains by which a peer could verify the certificate presented[0]. It ignores
+// whether certificates have expired.
+//
+// Normally each chain ends with a certificate in trusted. If there is no such chain, Build assumes
+// that the peer trusts other CAs than we do. It then returns incomplete chains, which go as far as
+// the presented certificates allow.
 func Build(presented, trusted []*x509.Certificate) [][]*x509.Certificate {
 	var complete, partial [][]*x509.Certificate
 	queue := [][]*x509.Certificate{presented[:1]}
@@ -64,8 +71,9 @@ func Build(presented, trusted []*x509.Certificate) [][]*x509.Certificate {
 	return partial
 }
 
-// hasIssued reports whether issuer has signed c. Managers ask this every few seconds, so it only
-// checks the signature if a certificate lacks the ID of the signing key.
+// hasIssued reports whether issuer has signed c. Managers ask this every few seconds, so it avoids
+// the cost of verifying the signature, and compares the certificates' key IDs instead. It only
+// verifies the signature if one of the two key IDs is missing.
 func hasIssued(issuer, c *x509.Certificate) bool {
 	switch {
 	case !bytes.Equal(issuer.RawSubject, c.RawIssuer):

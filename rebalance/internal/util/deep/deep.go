@@ -7,9 +7,11 @@ import (
 	"sync"
 )
 
-// Copy returns a value that shares no slice, map or pointer with v. Errors are shared, because
-// errors.Is compares them by identity. So are structs with unexported fields, which are handles
-// such as PIDs, or immutable like times. v must have no cycles.
+// Copy returns a deep copy of v, which must have no cycles. The copy shares no slice, map or
+// pointer with v, with two exceptions:
+//   - Errors are not copied, because errors.Is compares them by identity.
+//   - The content of structs with unexported fields is not copied. They are either handles, such as
+//     PIDs, or immutable, such as times.
 func Copy[T any](v T) T {
 	detach(reflect.ValueOf(&v).Elem())
 	return v

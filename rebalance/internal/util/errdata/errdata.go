@@ -43,8 +43,8 @@ type Codecs struct {
 // input is bad.
 var ErrMalformed = errors.New("malformed error data")
 
-// maxText bounds the text of an error with a code: only readers that don't support the
-// code need it.
+// maxText is the length to which [Data].Text is cut if the error has a code. A reader that knows
+// the code rebuilds the error from its fields, so only other readers need the text.
 const maxText = 1 << 10
 
 // Encode converts err to plain data. It returns nil if err is nil.
@@ -144,7 +144,7 @@ func Plain[E error](code string) Codec {
 // named, it is stored without its name.
 func Layer[E error](code string, fields ...string) Codec { return layer[E](code, 1, fields) }
 
-// MaybeLayer is [Layer] for an error that can also be without a cause.
+// MaybeLayer is like [Layer], but for an error type whose cause may be nil.
 func MaybeLayer[E error](code string, fields ...string) Codec { return layer[E](code, 0, fields) }
 
 func layer[E error](code string, leastCauses int, fields []string) Codec {

@@ -48,8 +48,8 @@ func (m *Meter) containerLimit() Space {
 // isOther reports whether c is known to have another root file system than this process.
 func (c Container) isOther() bool { return c.Root != 0 && c.Root != rootDevice() }
 
-// InOtherContainer reports whether the engine was last started with another root file system, so
-// that this process doesn't see its program.
+// InOtherContainer reports whether the engine, when it was last started, had a different root file
+// system than this process. If so, this process can't see the engine's executable.
 func (m *Meter) InOtherContainer() (other bool) {
 	m.measure(func() { other = m.container().isOther() })
 	return other

@@ -15,10 +15,11 @@ import (
 
 // Files in an engine's folder from which its agent learns the engine's state.
 const (
-	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup
-	// has other limits.
+	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent needs it to find the engine's
+	// memory limits, because the agent's own cgroup has different limits.
 	CgroupFile = "cgroup"
-	// ContainerFile has a [Container], as the engine's side last measured it.
+	// ContainerFile has a [Container] in JSON. The process that starts the engine measures the
+	// container from inside, and keeps this file up to date.
 	ContainerFile = "container"
 	// LockFile is locked by the engine's process for as long as it lives.
 	LockFile = "daemon.lock"
@@ -41,7 +42,7 @@ const (
 
 // The contents of [ProblemKindFile].
 const (
-	// FewFiles means that the engine may open too few files for its connections.
+	// FewFiles means that the engine's limit on open files is too low for its number of connections.
 	FewFiles = "few_files"
 	// OtherProblem stands for all other problems.
 	OtherProblem = "other"
@@ -104,7 +105,8 @@ func New(folder string) *Meter {
 // cancelled.
 const maxWaiting = 16
 
-// measure runs f, unless too many earlier calls hang.
+// measure runs f, which accesses the file system and so may hang. It skips f if [maxWaiting]
+// earlier calls of measure have still not returned, or if m is nil.
 func (m *Meter) measure(f func()) {
 	if m == nil {
 		return

@@ -33,13 +33,15 @@ var hierarchies = []hierarchy{
 // if there is no limit.
 const unlimited = 1 << 60
 
-// memory returns the memory of a Linux machine, capped by the limits of another process's cgroup
-// and of its ancestors. The page cache counts as free. cgroups is the content of that process's
-// /proc/self/cgroup. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are
+// memory returns the total and the free memory that another process can use on a Linux machine.
+// That is the machine's memory, capped by the limits of the process's cgroup and of that cgroup's
+// ancestors. The argument cgroups is the content of the process's /proc/self/cgroup. The page cache
+// counts as free. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are
 // skipped.
 //
-// The topmost cgroup is left out. If it has a limit, it is the caller's container, and the other
-// process may be in another one.
+// The limit of the root cgroup is ignored. The root only has a limit if the caller runs in a
+// container. It is then the limit of the caller's container, but the other process may run in a
+// different one.
 func memory(root fs.FS, cgroups string) (space Space) {
 	machine := numbers(root, "proc/meminfo")
 	if available, known := machine["MemAvailable:"]; known {
@@ -53,8 +55,9 @@ func memory(root fs.FS, cgroups string) (space Space) {
 	return space
 }
 
-// containerMemory returns the limit of the caller's container, which sees its cgroup as the
-// topmost.
+// containerMemory returns the memory limit of the container in which this process runs. Inside a
+// container, the container's own cgroup appears as the root of the hierarchy, so it reads the limit
+// of the root.
 func containerMemory(root fs.FS) (space Space) {
 	for _, h := range hierarchies {
 		space = space.narrow(h.measure(root, "/"))
@@ -62,7 +65,8 @@ func containerMemory(root fs.FS) (space Space) {
 	return space
 }
 
-// narrow returns the memory that is available under both limits.
+// narrow combines two memory limits that both apply, s and other. It returns the smaller size and
+// the smaller free amount. A limit with the size 0 is unknown, and is ignored.
 func (s Space) narrow(other Space) Space {
 	if s.Size == 0 || other.Size == 0 {
 		return cmp.Or(s, other)

@@ -26,7 +26,9 @@ import (
 type Route struct {
 	dialer   *Dialer
 	endpoint string
-	// detour says why the proxy hasn't helped so far. It is nil once there is a connection.
+	// detour is the text that [Route.Explain] adds to errors. It says that the attempt to connect
+	// through the proxy has failed, or has had no answer yet. It is nil until the proxy is tried, and
+	// again once a connection has been made.
 	detour atomic.Pointer[string]
 }
 
@@ -39,14 +41,16 @@ func (r *Route) ForGRPC() func(context.Context, string) (net.Conn, error) {
 		return nil
 	}
 	return func(ctx context.Context, addr string) (net.Conn, error) {
-		// This only fails for the scheme http.
+		// The error can be ignored: ProxyFromEnvironment only fails for URLs with the scheme http.
 		proxy, _ := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: addr}})
 		return r.dial(ctx, addr, proxy)
 	}
 }
 
-// Explain adds the proxy's failure to the timeout of a call. If a firewall drops the direct
-// connection, calls time out before the dial function can report anything.
+// Explain returns err, and if err is a timeout, adds what has happened to the attempt to connect
+// through the proxy. That failure would otherwise stay hidden. If a firewall silently drops the
+// direct connection, the dial function keeps waiting for it, and the call times out before the dial
+// function returns any error.
 func (r *Route) Explain(err error) error {
 	if detour := r.detour.Load(); detour != nil && errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w; %s", err, *detour)

@@ -237,8 +237,9 @@ func (d *Dialer) Check(ctx context.Context, addrs ...string) (problem string) {
 	return problem
 }
 
-// Await returns when each address has been looked up at least once, or ctx has ended. Call it
-// before a single attempt with a short timeout.
+// Await waits until the host name in each address has been looked up at least once, or until ctx
+// ends. Call it before a connection attempt that has a short timeout and won't be retried, so that
+// a slow name server doesn't use up that timeout.
 func (d *Dialer) Await(ctx context.Context, addrs ...string) {
 	d.Check(ctx, addrs...)
 	for _, addr := range addrs {

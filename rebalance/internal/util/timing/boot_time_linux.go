@@ -18,8 +18,9 @@ func BootTime() time.Time {
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &sinceBoot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &awake) != nil {
 		return time.Now()
 	}
-	// Any delay between the two clock readings makes their difference too small. The true
-	// difference never shrinks, so keep the largest one seen.
+	// The difference between the two clocks is the total time for which the machine has been
+	// suspended. Any delay between reading the first clock and the second makes the result too small.
+	// The true total never shrinks, so keep the largest result seen.
 	found := int64(time.Duration(sinceBoot.Nano() - awake.Nano()).Round(time.Millisecond))
 	known := suspended.Load()
 	for found > known && !suspended.CompareAndSwap(known, found) {

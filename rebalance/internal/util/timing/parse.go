@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// lowerUnits leaves out M, which could mean months.
+// lowerUnits converts the units of a duration to lower case. It leaves M alone, so that "1M" is
+// rejected rather than read as a minute: its author may have meant a month.
 var lowerUnits = strings.NewReplacer("D", "d", "H", "h", "S", "s")
 
 // ParseDuration is like [time.ParseDuration], but the text may begin with days of 24 hours, as in

@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// Span is a duration that a systemd unit passes on, so people spell it like the unit's own
-// timeouts: "90", "2min" or "1min 30s". It also takes everything that [ParseDuration] does. As in
-// systemd, 0 and "infinity" are the same, and mean no limit.
+// Span is a duration that may be written in systemd's syntax, such as "90", "2min" or "1min 30s".
+// It is for values that are passed on from a systemd unit, where people write them like the unit's
+// own timeouts. Span also accepts everything that [ParseDuration] does. As in systemd, 0 and
+// "infinity" are the same, and mean no limit.
 type Span time.Duration
 
 var (
