@@ -48,8 +48,9 @@ func (c *hostChange) parse(label string, hosts, addresses []string) error {
 			return badFlag("--addresses", printable.Text(text), err.Error())
 		}
 		c.addresses[name] = append(c.addresses[name], others...)
-		// Even if the folder already lists these addresses, the machine may not have received the
-		// certificates for them yet.
+		// Addresses for a machine that is not being added imply a renewal of certificates. That is so
+		// even if the folder already lists these addresses, because the machine may not have received
+		// the certificates for them yet.
 		c.renew = c.renew || !slices.Contains(layout.Names(c.hosts), name)
 	}
 	return nil
@@ -74,9 +75,9 @@ func (c *hostChange) runOn(read func() (*layout.Cluster, error), s streams) int 
 	})
 }
 
-// alter applies a request that retires machines or changes the managers of an existing cluster, and
-// returns true. It returns false for a request that only adds nodes or renews certificates, and
-// leaves that work to the caller.
+// alter handles a request that retires machines or changes the managers of an existing cluster: it
+// applies the request to cluster, and returns true. If the request only adds nodes or renews
+// certificates, alter returns false, and the caller must apply the request.
 func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	if len(cluster.Hosts) == 0 {
 		return false, nil
@@ -142,8 +143,8 @@ func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	return c.execute(plan, s)
 }
 
-// startPlan returns the plan for a request that only adds nodes or renews the certificates of the
-// running hosts.
+// startPlan returns the plan for a request that retires no machine and changes no manager. Such a
+// request adds nodes, or renews the certificates of the hosts that are already running.
 func (c *hostChange) startPlan(cluster *layout.Cluster, added, running []layout.Host, s streams) *deploy.Plan {
 	if c.renew {
 		return deploy.For(cluster, c.Folder).StartPlan(added, running)
@@ -168,7 +169,8 @@ func warnOfAutoFailover(c *layout.Cluster, s streams) {
 }
 
 // certify decides which certificates are issued, and refuses to issue any that the machines
-// couldn't use. The argument changes is the result of [hostChange.alter].
+// couldn't use. The argument changes is true if the request retires machines or changes the
+// managers: see [hostChange.alter].
 func (c *hostChange) certify(cluster *layout.Cluster, changes bool) error {
 	renew, err := cluster.SetAddresses(c.addresses)
 	if err != nil {

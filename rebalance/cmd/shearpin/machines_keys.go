@@ -40,7 +40,8 @@ func checkWithout(step string, without []string) error {
 	return nil
 }
 
-// replace prepares the folder for a step, and carries out its plan.
+// replace carries out c.step, which is one step of replacing the CAs or the secrets. It prepares
+// the cluster's folder for that step, and then runs the step's plan on the machines.
 func (c *keyChange) replace(s streams) int {
 	cluster, err := layout.Read(c.Folder)
 	switch {
@@ -102,7 +103,7 @@ func (c *keyChange) replace(s streams) int {
 	return exit
 }
 
-// checkOrder refuses a step that comes too early.
+// checkOrder returns an error if c.step has to wait for another step of replacing the CAs.
 func (c *keyChange) checkOrder() error {
 	switch {
 	case c.step == stepSwitch && !layout.Replacing(c.Folder):

@@ -27,8 +27,9 @@ func (c *machinesRecoverCommand) validate() error {
 	return c.planFlags.validate()
 }
 
-// declare returns the cluster without the lost machines, and whether this begins a recovery. The
-// folder doesn't change yet.
+// declare reads the cluster from the folder, and returns it without the lost machines. It doesn't
+// write to the folder. The result begins is true for a new recovery, and false if an earlier
+// recovery is being repeated.
 func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool, err error) {
 	change := hostChange{planFlags: c.planFlags}
 	if err := change.parse("machine", c.New, c.Addresses); err != nil {
@@ -54,8 +55,8 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	plan := deploy.For(cluster, c.Folder).ChangePlan()
-	// A new recovery runs the forecast now, even with --script. It can't be left to the script,
-	// because the folder is about to get a new password.
+	// For a new recovery, run the forecast of the data loss now, even with --script. The forecast
+	// must come before the folder gets its new password, and a script would only run after that.
 	if begins {
 		var forecast strings.Builder
 		captured := s

@@ -169,8 +169,8 @@ func unusedSafeguards(s rebalance.Status) (notes []string) {
 	return notes
 }
 
-// rollingPlan checks the work against the running cluster, and returns its plan with notes on what
-// clients will notice.
+// rollingPlan checks a rolling restart or upgrade against the status of the running cluster. It
+// returns the plan for it, with notes on what clients will notice.
 func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, status client.Status) (*deploy.Plan, error) {
 	if work.Abandon {
 		return deploy.For(cluster, dir).AbandonPlan(work), nil

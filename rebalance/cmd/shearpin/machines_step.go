@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// The decisions that a plan's script leaves to this program. Each reads a machine's answer from
-// standard input.
+// These subcommands are called by a plan's script, which leaves some decisions to this program.
+// Each subcommand reads the output of a command on one of the machines from its standard input.
 type (
 	machinesStepCommand struct {
 		CheckNodes checkNodesCommand `cmd:"" help:"Fail if the cluster has unexpected nodes."`
@@ -37,7 +37,8 @@ type (
 // maxAnswer bounds a machine's answer, in bytes.
 const maxAnswer = 64 << 20
 
-// withAnswer calls decide with standard input, and returns the exit status.
+// withAnswer reads a machine's output from standard input, passes it to decide, and returns the
+// exit status.
 func withAnswer(s streams, decide func(answer []byte) error) int {
 	answer, err := io.ReadAll(io.LimitReader(s.in, maxAnswer))
 	if err == nil {

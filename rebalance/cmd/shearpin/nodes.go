@@ -107,9 +107,9 @@ func (c *nodesAddCommand) run(s streams) int {
 	})
 }
 
-// add adds the node. If the node already exists, the manager only accepts the request if all
-// settings match, even those that the command line omits. So after a refusal, --if-not-exists
-// compares just the settings that were given.
+// add adds the node. If the node already exists, the manager refuses the request unless all
+// settings match, even those that the command line omits. That is too strict for --if-not-exists.
+// So with that flag, add handles a refusal by comparing only the settings that were given.
 func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member rebalance.Member, existed bool, err error) {
 	find := func() (rebalance.Member, bool) {
 		members, _ := api.Nodes(ctx) // if this fails, the manager's answer to the request counts

@@ -26,8 +26,8 @@ func (c *nodesRetireCommand) validate() error {
 	return cmp.Or(checkPositive("--timeout", c.Timeout), c.managerFlags.validate())
 }
 
-// minDowntime is how long a node must have been down to be failed over, so that a node that is only
-// restarting is rebalanced out instead.
+// minDowntime is how long a node must have been down before it is retired by a failover. A node
+// that is only restarting gets this long to come back, and is then rebalanced out instead.
 const minDowntime = 10 * time.Second
 
 // retirement is the next step in retiring nodes. At most one field is set, and none when the nodes
@@ -98,12 +98,13 @@ func (c *nodesRetireCommand) check(s streams) int {
 		return reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
-	// Allow an extra second, so that the wait below times out first and reports the last refusal.
+	// Give ctx a second more than the timeout of the waitCommand below. The waitCommand then times
+	// out first, and reports why the nodes could not be retired.
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second)
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
-		// Act as if minDowntime had passed. Only a real failover has to wait to see whether the
-		// node is just restarting.
+		// Pretend that the nodes have already been down for minDowntime. This is only a check, so
+		// unlike a real failover it needn't wait to see whether a node is just restarting.
 		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime))
 		var err error
 		if next.failOver != nil {

@@ -65,8 +65,8 @@ func runService[File interface{ CheckFiles() (config.Errors, error) }](
 		level.Set(logging.Level.Slog())
 		log := logOf(logging, level, s.err)
 		for _, w := range warnings {
-			// Skip three warnings. The one about the store usually just says that the store is new,
-			// which is normal. Those about the listening address and the password are logged
+			// Skip three warnings. The warning about the store usually just says that the store is new,
+			// which is normal. The warnings about the listening address and the password are logged
 			// elsewhere.
 			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" {
 				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
@@ -167,8 +167,8 @@ func closeWithin(limit time.Duration, what string, end func(context.Context) err
 	}
 }
 
-// announce prints the startup message up as one line of JSON, and also writes it to
-// file if one is given.
+// announce prints a startup message, the argument up, as one line of JSON. If file is not empty, it
+// also writes the message to that file.
 func announce(up any, file string, s streams) error {
 	printJSON(s.out, up)
 	if file == "" {

@@ -55,7 +55,8 @@ type waitResult struct {
 	Done bool `json:"done"`
 	// Missing lists the conditions that were not met in time.
 	Missing []string `json:"missing"`
-	// FailedOver are the nodes that were not waited for. It is only set with Done.
+	// FailedOver lists the nodes that are still failed over, which the command doesn't wait for. It
+	// is only set if Done is true.
 	FailedOver []string `json:"failed_over,omitempty"`
 }
 
@@ -153,9 +154,10 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// Normally only critical findings count, because a rolling upgrade waits for a healthy
-			// cluster while one manager is down. But until the leader has checked etcd for the
-			// first time, every finding counts.
+			// Normally only critical findings make the cluster unhealthy. Warnings mustn't, because a
+			// rolling upgrade waits for a healthy cluster while one manager is down. The exception is the
+			// time before the leader's first check of etcd, in which every finding keeps the command
+			// waiting.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -172,15 +174,17 @@ func (c *waitCommand) poll(
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
-		// Don't trust the leader's check of the other managers if it dates from before this command
-		// began, because a manager may have been stopped since.
+		// The status only has the result of the leader's latest periodic check of the other managers.
+		// If that check began before this command did, a manager may have been stopped since, so wait
+		// for the next check.
 		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed {
 			missing = append(missing, "the managers have not been checked since this command began")
 		}
 	}
 	if c.Settled {
-		// Ignoring a stalled disk is only safe if the node hands over first. A restart in place has
-		// no handover, but it also waits with --healthy, which doesn't ignore the disk.
+		// Ignore a stalled disk on the node that is about to be restarted. That is only safe if the
+		// node hands its vbuckets over before the restart. A restart in place has no handover, but it
+		// is still safe: it also waits with --healthy, and that condition does notice the stalled disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {

@@ -71,15 +71,17 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 	return full
 }
 
-// forTurn returns the status without the client problems that shouldn't delay the rolling work on
-// the given node.
+// forTurn returns the status without the client problems that shouldn't delay the given node's turn
+// in a rolling restart or upgrade.
 //
-// The node's own problems are ignored, because the work may cure them. Problems of the same kind on
-// other nodes are ignored too, as they are when a machine asks for permission to reboot. Problems
-// of other kinds still count, so that work which locks clients out stops after the first node.
+// The node's own problems are ignored, because its restart may cure them. Problems of the same kind
+// on other nodes are ignored too, as they are when a machine asks for permission to reboot.
+// Problems of other kinds still cause a delay. So if a restart locks clients out of a node, the
+// rolling restart stops after that first node.
 //
-// There are two exceptions. Problems of the management port never count, because they don't depend
-// on the node. Certificate problems of other engines always count: see [checkCertificates].
+// There are two exceptions. Problems of the management port are always ignored, because they don't
+// depend on the node. Certificate problems of other engines are never ignored: see
+// [checkCertificates].
 func forTurn(status client.Status, node string) client.Status {
 	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
 	all := status.ClientProblems
@@ -91,8 +93,8 @@ func forTurn(status client.Status, node string) client.Status {
 }
 
 // ignoringStalledDisk returns the status without the problem that the given node has stopped
-// writing to disk. That is only safe if the node hands over before its engine stops, which saves
-// the changes in its memory.
+// writing to disk. The node's latest changes are then only in its memory. So the problem may only
+// be ignored if the node hands its vbuckets over to other nodes before its engine stops.
 func ignoringStalledDisk(status client.Status, node string) client.Status {
 	i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == node })
 	if i < 0 || status.Nodes[i].Problem != rebalance.NodeNotPersisting {
@@ -108,8 +110,8 @@ func ignoringStalledDisk(status client.Status, node string) client.Status {
 	return status
 }
 
-// ailingNodes returns the nodes whose problems would block the rolling work on other nodes, and may
-// be cured by a restart.
+// ailingNodes returns the nodes with problems that a restart may cure. A rolling restart or upgrade
+// takes these nodes first, because their problems would block its work on the other nodes.
 func ailingNodes(status client.Status) (nodes []string) {
 	for _, p := range status.ClientProblems {
 		if !p.IsManagement {
@@ -128,12 +130,12 @@ func notPersisting(status client.Status) (nodes []string) {
 	return nodes
 }
 
-// checkCertificates refuses rolling work while an engine has a bad certificate, because the work
-// would stop replication. Replications verify the engines' certificates, just as clients do. So
-// with a bad certificate, a replication only keeps working until it has to reconnect, and every
-// restart of an engine or an agent makes it reconnect.
+// checkCertificates refuses a rolling restart or upgrade while an engine has a bad certificate,
+// because replication would stop. Replications verify the engines' certificates, just as clients
+// do. So with a bad certificate, a replication only keeps working until it has to reconnect, and
+// every restart of an engine or an agent makes it reconnect.
 //
-// The work is allowed if only one engine has the problem, and the work includes an operator's
+// There is an exception if only one engine has the problem, and the restart includes an operator's
 // command or a reboot. That node goes first, and the command or the reboot may fix its certificate.
 func checkCertificates(status client.Status, work deploy.Rolling) error {
 	var nodes []string

@@ -50,7 +50,8 @@ func NeededNodesLost(nodes []string) Advice {
 	}
 }
 
-// Silent is for unresponsive nodes whose answers are needed for a decision about a vbucket.
+// Silent is the advice for nodes that don't respond, if the manager needs to hear from them before
+// it can decide what to do with a vbucket.
 func Silent(nodes []string) Advice {
 	return Advice{Text: "Start " + And(nodes) + ", or fix the connection"}
 }
@@ -117,7 +118,9 @@ func Awaited(nodes []string) Advice {
 
 // Copies of a vbucket.
 
-// Conflict is for copies that contradict each other. Each copy gets its own Advice.
+// Conflict is the advice for a vbucket whose copies contradict each other. It recommends keeping
+// the copy on the node named by kept. Callers offer one such Advice for each copy, and the operator
+// chooses.
 func Conflict(bucket string, vb uint16, kept string, seqno uint64) Advice {
 	return Advice{
 		fmt.Sprintf("Keep the copy on %s, at seqno %d, and lose the changes that only other copies have", kept, seqno),
@@ -144,8 +147,8 @@ func Saved(folder string) Advice {
 	return Advice{"To see the saved changes, run this on that machine", command("backup show", folder)}
 }
 
-// DivergedHasMore is the alternative to [Diverged] if some of the node's diverged copies have more
-// unique changes than their actives do.
+// DivergedHasMore is offered as an alternative to [Diverged]. It applies if a diverged copy on the
+// node has more changes that its active lacks than the active has changes that the copy lacks.
 func DivergedHasMore(bucket, node string) Advice {
 	return Advice{
 		"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation",
@@ -166,7 +169,8 @@ func Lost(failedOver string) Advice {
 	return Advice{"Add back a node that was failed over and may have the lost data", command("add-back", failedOver)}
 }
 
-// GiveUp is the alternative to [Lost].
+// GiveUp advises accepting the loss of vbuckets that have no data left. It is the alternative to
+// [Lost], which tries to get the data back from a failed-over node.
 func GiveUp(failedOver string) Advice {
 	return Advice{
 		"Or accept the loss: the next rebalance recreates the lost vbuckets empty; except for a cache, first remove the failed-over nodes",
@@ -193,8 +197,8 @@ func Emptied(bucket string, ranges []string) Advice {
 	}
 }
 
-// Restoring is for an unfinished restore of the cluster identified by uuid. folder is empty if it
-// is not known.
+// Restoring is the advice for an unfinished "backup restore-cluster". The arguments uuid and folder
+// are that command's cluster and backup folder. If folder is empty, the advice has a placeholder.
 func Restoring(folder, uuid string) Advice {
 	return Advice{
 		"Unless it is still running, repeat it on the machine that has the backups",
@@ -240,7 +244,8 @@ func SecondReplica(bucket string) Advice {
 	return Advice{"Two are recommended; once the cluster runs, set them and rebalance", command("buckets edit", bucket, "--replicas", "2")}
 }
 
-// UnfinishedReplacement is for the record of a command that replaces or retires machines.
+// UnfinishedReplacement is the advice for a cluster in which a command has begun to replace or
+// retire machines, but has not recorded that it has finished.
 func UnfinishedReplacement() Advice {
 	return Advice{
 		"Machines are being replaced, so none gets permission to reboot. If that command was interrupted, repeat it. " +
@@ -249,10 +254,12 @@ func UnfinishedReplacement() Advice {
 	}
 }
 
-// UnfinishedRestart is for an unfinished rolling restart that was started with the given flags. The
-// argument out is the node that the restart has taken out, or "". If the flags include --run, the
-// advice can't give the full command, because the text of --run is only stored on the machines. It
-// then recommends "machines restart" without flags, which fetches that text and shows the command.
+// UnfinishedRestart is the advice for an unfinished rolling restart that was started with the given
+// flags. The argument out is the node that the restart has taken out of service, or "".
+//
+// If the flags include --run, the advice can't give the full command, because the value of --run is
+// only stored on the machines. It then recommends "machines restart" without flags, which fetches
+// that value and shows the full command.
 func UnfinishedRestart(out string, flags ...string) Advice {
 	text := "A rolling restart is unfinished"
 	if out != "" {
@@ -265,9 +272,10 @@ func UnfinishedRestart(out string, flags ...string) Advice {
 	return Advice{text + ". If it was interrupted, continue it", command("machines restart", flags...)}
 }
 
-// RebuildFirst comes before [TooFewReplicas] if durable writes fail and a new node may replace a
-// lost one. Without a rebuild on the surviving nodes, the new node's disk alone would have to write
-// all missing replicas.
+// RebuildFirst is shown before [TooFewReplicas] if durable writes are failing, and a new node may
+// replace a lost one. An ordinary rebalance would build all missing replicas on the new node, whose
+// disk would have to write them alone. Rebuilding them on the surviving nodes first brings durable
+// writes back sooner.
 func RebuildFirst() Advice {
 	return Advice{
 		"To get durable writes back sooner, rebuild the replicas on the surviving nodes before a new node gets data",
@@ -365,9 +373,9 @@ func StoreUnconfirmed(bucket string, nodes []string) Advice {
 		bucket, "--without", strings.Join(nodes, ","))}
 }
 
-// Exchanged is for nodes whose KV engines have swapped addresses. addrs maps node names to their
-// current addresses; an empty address becomes a placeholder. Correcting the addresses makes it
-// unnecessary to adopt the buckets.
+// Exchanged is the advice for nodes whose KV engines have swapped addresses. It is enough to
+// correct the addresses; there is no need to recover the maps with "buckets adopt". addrs maps node
+// names to their current addresses, and an empty address becomes a placeholder.
 func Exchanged(addrs map[string]string) Advice {
 	line := command("nodes edit")
 	for _, name := range slices.Sorted(maps.Keys(addrs)) {
@@ -442,7 +450,8 @@ func KeepQuota(bucket string, bytes uint64) Advice {
 	}
 }
 
-// ChooseSetting is for a setting of a bucket that can't be learned from the engines.
+// ChooseSetting is the advice for a bucket setting that has no value in the store yet. The operator
+// must choose one if the engines disagree about the value, or some of them don't report it.
 func ChooseSetting(bucket, key, example string) Advice {
 	return Advice{"Choose the value before an engine restarts, for example", SettingDiffers("buckets", bucket, key, example).Command}
 }
@@ -493,8 +502,9 @@ func EtcdUnlisted() Advice {
 	}
 }
 
-// ScriptNotRun is for a folder that was prepared for a script, if the script has not changed any
-// machine yet.
+// ScriptNotRun is the advice for a cluster folder that was changed when a plan was printed as a
+// script. It says how to undo that change, and only applies while the script has not changed any
+// machine.
 func ScriptNotRun(folder string) Advice {
 	return Advice{
 		"The folder was prepared for a script that has not changed a machine yet. To undo that",
@@ -507,8 +517,9 @@ func OutdatedFolder(folder string) Advice {
 	return Advice{"The managers have changed since this folder was written. Update it", command("machines update --folder", folder)}
 }
 
-// ManagerDown is for a machine whose manager or member of etcd isn't running. host is its address,
-// empty if that isn't known. Its command leaves a service that is running alone.
+// ManagerDown is the advice for a machine whose manager or member of etcd isn't running. host is
+// the machine's address, or empty if that isn't known. The recommended command starts both
+// services, and has no effect on one that is already running.
 func ManagerDown(host string) Advice {
 	return Advice{
 		"Start the manager and etcd on " + cmp.Or(host, "the missing manager's machine") +

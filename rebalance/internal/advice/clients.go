@@ -24,14 +24,15 @@ func NoManagementPort() Advice {
 		"SDKs need that port to manage collections, and some need it to start"}
 }
 
-// TrafficDisabled is for engines that somebody has told to refuse writes.
+// TrafficDisabled is the advice for engines that refuse writes because somebody has disabled their
+// traffic.
 func TrafficDisabled() Advice {
 	return Advice{"Unless somebody has disabled traffic on purpose, let the janitor enable it again", command("janitor")}
 }
 
-// NotPersistingHalfFailedOver comes before [NotPersisting] or [NotPersistingOnlyCopies] if the node
-// has been failed over in only some of its buckets. Their commands would be refused for such a
-// node.
+// NotPersistingHalfFailedOver is shown before [NotPersisting] or [NotPersistingOnlyCopies] if the
+// node has been failed over in only some of its buckets. Such a node must be added back first, or
+// the commands that those two recommend would be refused.
 func NotPersistingHalfFailedOver(node string) Advice {
 	return Advice{
 		"Some buckets still depend on " + node + ", and its latest changes are only in memory, so don't restart its engine yet. " +

@@ -2,7 +2,9 @@ package advice
 
 import "strconv"
 
-// SaveConflictingCollections comes before the deletions that resolve a conflict of collections.
+// SaveConflictingCollections is the first advice for nodes that disagree about a collection. Such a
+// conflict is resolved by deleting a version of the collection, so this advice backs up the
+// documents of both versions first.
 func SaveConflictingCollections(bucket string) Advice {
 	return Advice{
 		"First stop the applications that use either version, and back up the documents of both to a new folder",
@@ -24,7 +26,9 @@ func DropConflictingCollection(bucket, version, other string) Advice {
 	}
 }
 
-// DropBothCollections is for each name of an ID that servers have had under two names.
+// DropBothCollections is the advice for an ID that servers have used under two different names, in
+// which case both versions must be deleted. It covers one of the two versions, so callers offer it
+// for each.
 func DropBothCollections(bucket, version string) Advice {
 	return Advice{
 		"Neither version can stay, because an engine can't safely reuse an ID. Delete " + version + " with its documents",

@@ -14,8 +14,10 @@ func ShowDifferences(bucket string, vbuckets []string) Advice {
 	return Advice{"See how they differ", command("verify", bucket, "--documents", "--vbuckets", strings.Join(vbuckets, ","))}
 }
 
-// KeepCopy is the step after [ShowDifferences]. The argument node names the node whose copies have
-// the latest expiries. It is empty if it is not known which copy is right.
+// KeepCopy advises which copy to keep, once the operator has seen the differences with
+// [ShowDifferences]. If the copies differ because a maximum TTL has shortened expiries, the
+// argument node names the node whose documents expire latest. It is empty if it is not known which
+// copy is right.
 func KeepCopy(bucket, node string, vbuckets []string) Advice {
 	text := "Any of the copies may be the right one. Choose which to keep"
 	if node != "" {
@@ -38,8 +40,9 @@ func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 	return Advice{"Rebuild the other copies from " + node + ", which can read all documents", keep}
 }
 
-// GiveUpCopy is for vbuckets whose correct copy may be on a node that has left their chains. The
-// argument outside names that node.
+// GiveUpCopy is the advice for vbuckets whose correct copy may be on a node that is no longer in
+// their chains. The argument outside names that node. The advice keeps a copy that is in the chain,
+// and accepts the possible loss.
 func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
 		outside + " may have the right copy, but has left the chain. Start it if it is down, so that its copy is saved. " +
@@ -48,16 +51,17 @@ func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	}
 }
 
-// AfterVerifying puts a step that compares the copies before the advice in the argument next. It is
-// for advice that would discard copies because of a stored finding, since the cause of that finding
-// may have gone away.
+// AfterVerifying returns the advice next, preceded by a request to compare the copies again. Use it
+// if next would discard copies on the basis of an earlier comparison, because the problem that was
+// found then may have gone away since.
 func AfterVerifying(bucket string, vbuckets []string, next Advice) Advice {
 	next.Text = "First check that this is still so (" + ShowDifferences(bucket, vbuckets).Command + "). " + next.Text
 	return next
 }
 
-// RestoreKeys is for the documents of one collection that keep-copy has deleted. folder has a saved
-// copy or a backup.
+// RestoreKeys advises how to restore the unreadable documents that the command keep-copy has
+// deleted from one collection. The argument folder names the source to restore from, which is a
+// saved copy or a backup.
 func RestoreKeys(folder, bucket, collection, keysFile string) Advice {
 	return Advice{"In " + collection, command("backup restore", folder, bucket, "--collection", collection, "--keys-file", keysFile)}
 }

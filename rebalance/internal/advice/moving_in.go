@@ -5,15 +5,16 @@ import (
 	"regexp"
 )
 
-// This advice only names commands, because their arguments aren't known: a restore's target may
-// even be a Couchbase Server.
+// The advice in this file names commands without their arguments, because those aren't known here.
+// The bucket that is restored into may even belong to a Couchbase Server.
 
-// OnlyBeforeClients goes with advice to overwrite or recreate a bucket.
+// OnlyBeforeClients is a warning to append to any advice that overwrites or recreates a bucket.
 const OnlyBeforeClients = "that is only safe before clients write to the bucket"
 
-// StartOver is for a bucket that a catch-up restore can't complete. It advises deleting the bucket
-// rather than flushing it. After a flush, the collections would keep their maximum TTLs, and would
-// apply them to the older documents that are restored.
+// StartOver is the advice for a bucket that a catch-up restore can't complete. It advises deleting
+// the bucket rather than flushing it, because a flush leaves the collections in place with their
+// maximum TTLs. Those would shorten the expiry of restored documents that were written before the
+// maximum was set.
 const StartOver = "to start over, delete the bucket (shearpin buckets delete), create it again, and restore without --catch-up; " +
 	OnlyBeforeClients
 
@@ -22,9 +23,10 @@ func OtherLimit(seconds int64) string {
 	return fmt.Sprintf("set its maxTTL to %d (shearpin collections edit), and repeat. If that value is refused: %s", seconds, StartOver)
 }
 
-// Shortened is for restored documents that expire earlier than in the backup, because their
-// collection's maximum TTL has been applied to them. The advice removes that maximum, and later
-// sets a slightly different one, because a return to the same value may be refused.
+// Shortened is the advice for restored documents that expire earlier than in the backup, because
+// their collection's maximum TTL has been applied to them. It says to remove the maximum TTL,
+// restore again, and then set a slightly different maximum. Setting the same value again may be
+// refused.
 func Shortened(seconds int64) string {
 	return fmt.Sprintf("to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with "+
 		"--overwrite, and then set a different limit, such as %d; %s", seconds+1, OnlyBeforeClients)

@@ -52,9 +52,11 @@ type bucket struct {
 	routes   *route.Client
 	timeout  time.Duration
 	limiter  *rate.Limiter // nil without a limit
-	// tombstoneEdit is [route.Map].TombstoneEdit at the time of connecting.
+	// tombstoneEdit identifies the last edit of the bucket's tombstone age before we connected: see
+	// [route.Map].TombstoneEdit.
 	tombstoneEdit string
-	// ephemeral is from the map, and from the engines once [bucket.readConfig] has asked them.
+	// ephemeral means that the bucket is ephemeral. At first it only reflects the bucket's map.
+	// [bucket.readConfig] also sets it if the engines say so.
 	ephemeral bool
 	// disputed means that nodes have disagreed about a collection, and have not all answered since.
 	disputed atomic.Bool
@@ -139,9 +141,9 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 	}
 }
 
-// isForbidden reports whether err means that the user lacks a privilege. Refused access to the
-// whole bucket doesn't count: since another node has already sent the bucket's map, the refusing
-// node is more likely still waiting to be admitted.
+// isForbidden reports whether err means that the user lacks a privilege. It returns false if a node
+// refuses access to the whole bucket. Another node has already sent the user that bucket's map, so
+// it is more likely that the refusing node doesn't admit any clients yet.
 func isForbidden(err error) bool {
 	return errors.Is(err, mcbp.StatusNoAccess) && !route.IsBucketRefused(err)
 }

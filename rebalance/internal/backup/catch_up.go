@@ -34,17 +34,19 @@ type catchUp struct {
 	checkpoint
 
 	progress Progress
-	// backups lists the backups of the source bucket, up to the chosen one. history has the layout
-	// of each of them.
+	// backups lists the backups of the source bucket, up to the chosen one. history has the scopes
+	// and collections of each of those backups.
 	backups []entry
 	history []layout
-	// target is the last reading of the target.
+	// target holds the changes that were last read from the bucket that is being caught up.
 	target reading
-	// hasWritten means that only the final check is left.
+	// hasWritten means that all changes have been written to the bucket, and it only remains to
+	// verify them.
 	hasWritten bool
 }
 
-// reading is a temporary backup of the target.
+// reading is a temporary backup of the bucket that is being caught up, which is used to check that
+// bucket's changes.
 type reading struct {
 	entry
 	layout
@@ -142,8 +144,9 @@ func (c *catchUp) plan(ctx context.Context) (drops []string, err error) {
 	return c.obsolete(c.target.layout, c.history)
 }
 
-// resume checks the target's changes since the checkpoint. It returns false if there is no
-// checkpoint for this target, or if the target can no longer list those changes.
+// resume continues from the checkpoint that an earlier catch-up has saved. It checks that no client
+// has changed the target bucket since then. It returns false if there is no checkpoint for this
+// bucket, or if the bucket can no longer list its changes since the checkpoint.
 func (c *catchUp) resume(ctx context.Context) (bool, error) {
 	switch err := ReadSealed(c.path(checkpointName), &c.checkpoint); {
 	case errors.Is(err, fs.ErrNotExist), errors.As(err, new(*damageError)):
@@ -176,7 +179,8 @@ func (c *catchUp) resume(ctx context.Context) (bool, error) {
 	return true, err
 }
 
-// identify finds the newest backup that the whole target equals.
+// identify compares all documents of the target bucket with the backups, to find the newest backup
+// that the bucket equals.
 func (c *catchUp) identify(ctx context.Context) error {
 	c.checkpoint = checkpoint{
 		UUID: c.bucket.identity.uuid, Positions: make([]position, c.bucket.identity.vbuckets), Collections: map[uint32]uint32{0: 0},
@@ -219,7 +223,8 @@ func (c *catchUp) identify(ctx context.Context) error {
 
 const causes = "a client, an eviction or a maximum TTL has changed documents"
 
-// begin records that the catch-up has begun, and prepares the target's collections.
+// begin records in the checkpoint that the catch-up has begun. It then prepares the collections of
+// the target bucket, starting by dropping those in drops.
 func (c *catchUp) begin(ctx context.Context, drops []string) error {
 	c.Begun = c.source.number
 	c.ID = c.source.index.ID
@@ -245,7 +250,8 @@ func (c *catchUp) begin(ctx context.Context, drops []string) error {
 	return c.save()
 }
 
-// finish verifies that the target has exactly the changes that were written, and records that.
+// finish reads the target bucket's changes back, and verifies that they are exactly those that the
+// catch-up has written. It then records in the checkpoint that the backup has been applied.
 func (c *catchUp) finish(ctx context.Context) error {
 	c.hasWritten = true
 	if err := c.readTarget(ctx); err != nil {
@@ -267,8 +273,9 @@ func (c *catchUp) finish(ctx context.Context) error {
 	return c.save()
 }
 
-// readTarget reads the target's changes since the checkpoint into temporary files. If the process
-// is killed, the next process that locks the folder deletes those files.
+// readTarget streams the changes of the target bucket, from the checkpoint's positions on, into
+// temporary files. If this process is killed, the next process that locks the backup folder deletes
+// those files.
 func (c *catchUp) readTarget(ctx context.Context) (err error) {
 	x := &index{Started: time.Now().UTC()}
 	for _, p := range c.Positions {
@@ -293,7 +300,8 @@ func (c *catchUp) readTarget(ctx context.Context) (err error) {
 	return err
 }
 
-// compare compares the last reading of the target with changes from the backups.
+// compare compares changes from the backups with the changes that [catchUp.readTarget] last read
+// from the target bucket.
 func (c *catchUp) compare(ctx context.Context, how comparison, backup side) (*comparer, error) {
 	bucket := side{c.target.names, chain{c.target.entry}.vbuckets()}
 	result := &comparer{how: how, bucket: bucket, backup: backup, now: time.Now(), progress: c.progress}
@@ -308,7 +316,8 @@ func (c *catchUp) requireEqual(ctx context.Context, how comparison, backup side)
 	return result.verdict(ctx)
 }
 
-// save advances the checkpoint to the last reading of the target, which must have been checked.
+// save writes the checkpoint, after advancing it to the end of the changes that were last read from
+// the target bucket. The caller must have checked those changes.
 func (c *catchUp) save() error {
 	c.Checked = c.target.index.Started
 	c.TombstoneEdit = c.bucket.tombstoneEdit

@@ -13,26 +13,31 @@ import (
 // checkpoint records what catch-ups have verified about their target. Its JSON is part of the file
 // format.
 type checkpoint struct {
-	// UUID identifies the target. Its changes up to Positions were checked at the time Checked.
+	// UUID identifies the target bucket. Positions says, for each vbucket, how far its changes have
+	// been checked. Checked is the time of that check.
 	UUID      string     `json:"uuid"`
 	Positions []position `json:"positions"`
 	Checked   time.Time  `json:"checked"`
-	// TombstoneEdit is the target's at that time, as in an index.
+	// TombstoneEdit identifies the last edit of the target bucket's tombstone age before that check.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
-	// Applied is the last backup that the target has equalled. Begun is higher if a catch-up is
-	// unfinished, and ID is that backup's.
+	// Applied is the number of the last backup that the target bucket was found to equal. Begun is
+	// the number of the backup that a catch-up last began to apply, so it is higher than Applied
+	// while that catch-up is unfinished. ID identifies the backup with the number Begun.
 	Applied int    `json:"applied"`
 	Begun   int    `json:"begun"`
 	ID      string `json:"id"`
-	// Collections maps the target's collection ids to the source's. Names wouldn't show that a
-	// collection was dropped and created again.
+	// Collections maps the id of each collection in the target bucket to its id in the source bucket.
+	// Ids are used because names wouldn't show that a collection was dropped and created again.
 	Collections map[uint32]uint32 `json:"collections"`
 }
 
-// changesSince returns the files that lead from the backup numbered applied to the last entry.
+// changesSince returns the files with the changes between two backups: the one whose number is
+// applied, and the last of entries.
 //
-// A vbucket that was read in full may have no tombstones for the documents that it has lost. So its
-// earlier files are included as superseded, which deletes each key that no later file has.
+// If a backup in between had to read a vbucket in full, it may have no tombstones for the documents
+// that the vbucket has lost. So the result also includes that vbucket's earlier files, marked as
+// superseded. Every change in a superseded file counts as a deletion, so each key that no later
+// file has is deleted.
 func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 	last := entries[len(entries)-1]
 	at := slices.IndexFunc(entries, func(e entry) bool { return e.number == applied })
@@ -81,7 +86,8 @@ func (l layout) ids() map[string]uint32 {
 	return ids
 }
 
-// maxTTL returns a collection's limit as SDKs spell it: 0 for the bucket's, and -1 for none.
+// maxTTL returns a collection's maximum TTL in the form that SDKs use: 0 means that the bucket's
+// maximum applies, and -1 that there is no maximum.
 func (l layout) maxTTL(id uint32) int64 {
 	if limit, ok := l.limits[id]; ok {
 		return cmp.Or(limit, -1)
@@ -89,9 +95,12 @@ func (l layout) maxTTL(id uint32) int64 {
 	return 0
 }
 
-// obsolete returns the collections and then the scopes that the target must drop because the source
-// has dropped them. history has the source's layouts, of which the last is wanted. The error
-// describes a difference that a catch-up must not remove, because a client may have made it.
+// obsolete returns the collections and scopes that the target bucket must drop, because the source
+// bucket has dropped them. The collections come first. history has the source's layout in each
+// backup, and ends with the layout that the target should get.
+//
+// obsolete returns an error if the target differs in a way that a client may have caused, because a
+// catch-up must not undo a client's change.
 func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, err error) {
 	wanted := history[len(history)-1]
 	for _, id := range slices.Sorted(maps.Keys(p.Collections)) {
@@ -127,20 +136,23 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 	return drops, nil
 }
 
-// comparison says what is compared with what, and so which versions may be on one side only.
+// comparison is the kind of a comparison between a bucket and its backups. It determines which
+// versions of documents may be missing from one of the two without counting as a difference.
 type comparison uint8
 
 const (
 	// wholeBucket compares a bucket with a backup.
 	wholeBucket comparison = iota
-	// allWritten and someWritten compare a bucket's recent changes with those that a catch-up has
-	// written, or has begun to write.
+	// allWritten and someWritten compare a bucket's recent changes with the changes that a catch-up
+	// applies. With allWritten, the catch-up has finished writing. With someWritten, it has only
+	// begun, so some of its changes may be missing from the bucket.
 	allWritten
 	someWritten
 )
 
-// judge returns the form in which the final version of a key is compared, and whether the other
-// side must have it too. inBucket says which side it is from.
+// judge prepares c, the final version of a key, for a comparison between a bucket and a backup.
+// inBucket is true if c comes from the bucket. judge returns c in the form in which it is compared.
+// The result required is true if the other side must have the same version.
 func (how comparison) judge(c change, inBucket bool, now time.Time) (_ change, required bool) {
 	gone := c.deleted || c.hasExpired(now)
 	switch {

@@ -143,7 +143,7 @@ func readChecked(f locatedFile, read func(io.Reader) error) error {
 type changeReader struct {
 	decoder *zstd.Decoder
 	in      *bufio.Reader
-	// file and frame are being read.
+	// The fields file and frame are the file and the DCP frame that are currently being read.
 	file  locatedFile
 	frame mcbp.Frame
 }

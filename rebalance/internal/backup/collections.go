@@ -18,13 +18,16 @@ import (
 type destination struct {
 	name string
 	id   uint32
-	// planned means that a dry run would create the collection.
+	// planned is only set in a dry run. It means that the collection doesn't exist, and that a real
+	// restore would create it.
 	planned bool
-	// refused is why the collection can't be created, and leftOut counts its documents.
+	// refused is the reason why the collection can't be created, if any. leftOut counts the documents
+	// that are therefore not restored.
 	refused error
 	leftOut atomic.Int64
-	// limit is the collection's maxTTL, and shortened counts the documents that exceed it.
-	// postponed is the maxTTL to set on the collection at the end of the restore.
+	// limit is the collection's maxTTL. shortened counts the restored documents that expire earlier
+	// because of that limit. postponed is the maxTTL to set on the collection at the end of the
+	// restore.
 	limit, postponed int64
 	shortened        atomic.Int64
 	// hasOwnLimit means that the bucket's maximum TTL doesn't apply, even if limit is 0.
@@ -52,15 +55,17 @@ func (r *restoration) prepareCollections(ctx context.Context) (err error) {
 	return r.postponeLimits(ctx, exceeded)
 }
 
-// mapCollections finds the selected collections in the bucket by name. It creates those that are
-// missing as in the saved manifest, and the empty scopes, all in one change.
+// mapCollections finds each selected collection in the bucket by its name. It creates the missing
+// collections with their settings from the backup's manifest, which is the argument saved. It also
+// creates the backup's empty scopes. All of these are created in one change of the manifest.
 func (r *restoration) mapCollections(ctx context.Context, saved collections.Manifest) error {
 	r.collections = map[uint32]*destination{}
 	for old, name := range r.source.selected {
 		r.collections[old] = &destination{name: cmp.Or(r.policy.Into, name)}
 	}
 	if r.policy.WholeManifest && !r.policy.DryRun {
-		// If it is refused, the collections are added instead.
+		// Try to set the backup's whole manifest. If that is refused, the code below adds the missing
+		// collections instead.
 		if _, err := r.editManifest(ctx, collections.Restore{Whole: saved.Text()}); err != nil && refusalIn(err) == nil {
 			return err
 		}
@@ -109,7 +114,8 @@ func (r *restoration) mapCollections(ctx context.Context, saved collections.Mani
 	return fmt.Errorf("%s was dropped during the restore; repeat the restore", r.collections[missing[0]].name)
 }
 
-// findMissing calls [restoration.match] with the bucket's manifest, and also returns that.
+// findMissing fetches the bucket's newest manifest, and passes it to [restoration.match]. It
+// returns the collections that the bucket lacks, and the manifest.
 func (r *restoration) findMissing(ctx context.Context) (missing []uint32, newest collections.Manifest, err error) {
 	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (_ int, silent error) {
 		if newest, silent = r.bucket.manifest(ctx, m); newest.Entries != nil {
@@ -130,8 +136,8 @@ func scopeOf(collection string) string {
 	return scope
 }
 
-// missingEmptyScopes returns the backup's scopes that have no collections and that the bucket
-// lacks, unless collections are selected.
+// missingEmptyScopes returns the backup's empty scopes that are missing from the bucket's manifest,
+// which is the argument has. It returns none if the restore is limited to selected collections.
 func (r *restoration) missingEmptyScopes(has collections.Manifest) []string {
 	used := map[string]bool{}
 	for _, name := range r.source.names {

@@ -22,18 +22,20 @@ type comparer struct {
 	now            time.Time
 	progress       Progress
 
-	// differences counts the versions that one side lacks, and example is one of them.
+	// differences counts the versions of documents that only the bucket has, or only the backup.
+	// example is the fingerprint of one of them.
 	differences int
 	example     keyHash
 }
 
-// side is a set of changes, with the names of the collections that haven't been dropped.
+// side is one side of a comparison: the changes of the bucket, or those of the backups. It includes
+// the names of the collections that haven't been dropped.
 type side struct {
 	names    map[uint32]string
 	vbuckets []sourceVBucket
 }
 
-// version is the final version of a key on one side.
+// version is the final version of a key, either in the bucket or in the backups.
 type version struct {
 	fingerprint keyHash
 	collection  string
@@ -50,8 +52,10 @@ func (c *comparer) run(ctx context.Context) error {
 	return c.match(count/keysInMemory+1, func(yield func(version) error) error { return c.each(ctx, yield) })
 }
 
-// match pairs up versions, in the given number of parts. A fingerprint occurs at most once on each
-// side, so those that occur twice cancel out.
+// match counts the required versions that only the bucket has, or only the backups. A fingerprint
+// occurs at most once on each of these two sides, so one that occurs twice is on both, and is no
+// difference. To bound its memory, match divides the versions into the given number of parts, and
+// handles one part at a time.
 func (c *comparer) match(parts int, versions func(yield func(version) error) error) error {
 	const optional, required = 0, 1
 	unmatched := map[keyHash]int{}

@@ -34,13 +34,16 @@ type Schedule struct {
 	// Quick only checks the sizes of earlier backups' files, so that the time for an increment
 	// doesn't grow with the bucket. It excludes Keep, which must know what is intact.
 	Quick bool
-	// InConflict saves the collections of all vbuckets, and renames those that contradict each
-	// other. The user must be allowed to read statistics.
+	// InConflict is for a bucket whose nodes disagree about its collections. The backup then saves
+	// the collections of every vbucket, and renames those that contradict each other. The user must
+	// be allowed to read statistics.
 	InConflict bool
-	// Emptied returns the vbuckets that have lost all their documents in the bucket identified by
-	// uuid, until the loss is acknowledged. The backups that contain those documents are kept too.
-	// If known is false, any recreated vbucket may have suffered such a loss. A nil function means
-	// that no vbucket has.
+	// Emptied reports which vbuckets have lost all their documents, in the bucket identified by uuid.
+	// It reports a vbucket until its loss has been acknowledged. The backups that contain the lost
+	// documents are not deleted, regardless of Keep.
+	//
+	// If the result known is false, any recreated vbucket may have suffered such a loss. If Emptied
+	// is nil, no vbucket has.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
@@ -51,8 +54,8 @@ type Created struct {
 	Resumed bool `json:"resumed"`
 	// Damage describes the damage to earlier backups that forced this one to be full, if any.
 	Damage string `json:"damage,omitempty"`
-	// PurgeUnknown means that the backup is incremental although the user may not read how long
-	// tombstones last.
+	// PurgeUnknown means that the user isn't allowed to read how long the bucket keeps tombstones.
+	// The backup is incremental anyway, so it may lack deletions whose tombstones have been purged.
 	PurgeUnknown bool `json:"purge_unknown,omitempty"`
 	// Deleted has the numbers of the old backups that were deleted.
 	Deleted []int `json:"deleted,omitempty"`
@@ -134,12 +137,15 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 // creation is a backup that is being written.
 type creation struct {
 	bucket *bucket
-	// expirations asks the nodes to distinguish expirations from deletions.
+	// expirations asks the nodes to mark expirations in their streams, so that they can be
+	// distinguished from deletions.
 	expirations bool
-	// followsMoves continues streams even on another copy of an ephemeral bucket. The positions
-	// keep their old map, so that the next reading starts over.
+	// followsMoves makes the streams of an ephemeral bucket continue from their positions even if the
+	// map has changed, and so a vbucket may have moved. The positions keep the old map's version, so
+	// that the next read of those vbuckets starts from seqno 0: see [vbucket.underMap].
 	followsMoves bool
-	// inConflict is from the [Schedule], and warnings are about the collections.
+	// inConflict is the value of [Schedule].InConflict. The field warnings holds the warnings about
+	// the bucket's collections.
 	inConflict bool
 	warnings   []string
 	// mu guards the index's vbuckets and the field saved.
@@ -152,8 +158,9 @@ type creation struct {
 	lossUnknown bool
 }
 
-// askForLosses records in the index which vbuckets have lost all their documents. If that is
-// unknown, the index keeps the list from the previous backup.
+// askForLosses calls when.Emptied to find out which vbuckets have lost all their documents, and
+// records them in the backup's index. If the answer is unknown, the index keeps the list from the
+// previous backup.
 func (c *creation) askForLosses(ctx context.Context, when Schedule) {
 	var vbs []uint16
 	known := true
@@ -217,8 +224,9 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		if err != nil && !made.PurgeUnknown {
 			return err
 		}
-		// A copy that is built after a purge has no record of it, and would stream an increment
-		// that lacks those deletions.
+		// An increment is unsafe if tombstones may have been purged since the earlier backup. The
+		// engine can't be relied on to refuse the stream: a copy that was built after the purge has no
+		// record of it, and would send an increment that lacks those deletions.
 		mayHavePurgedSince := func(x *index) bool {
 			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
 		}

@@ -74,7 +74,8 @@ func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save)
 	return newest, nil
 }
 
-// saveTails writes and completes the backup x in dir, and sets saved.Partial.
+// saveTails writes the diverged changes that what.Tails lists into dir, as a complete backup with
+// the index x. It sets saved.Partial if it had to skip unreadable documents.
 func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what workercmd.Save, saved *workercmd.Saved) error {
 	const mostVBuckets = 1 << 16
 	for _, tail := range what.Tails {
@@ -108,13 +109,15 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	return complete(dir, x)
 }
 
-// tailReader reads tails from one node, and connects whenever it has to.
+// tailReader streams ranges of changes from the copies on one node. Each range is described by a
+// [workercmd.Tail]. The reader connects to the node whenever it has to.
 type tailReader struct {
 	producer
 	queries *kv.Client
 	node    *kv.Endpoint
 	open    kv.DCPOpen
-	// cannotFlush is [vbstream.Part].CannotFlush for the current tail.
+	// cannotFlush means that the engine fails to write the current copy's changes to disk, so the
+	// reader mustn't wait for that: see [vbstream.Part].CannotFlush.
 	cannotFlush bool
 }
 
@@ -143,10 +146,11 @@ func (r *tailReader) close() {
 	}
 }
 
-// read streams a tail. It doesn't fall back to a full read if the engine has purged deletions in
-// the meantime.
+// read streams the changes of a copy after the seqno t.From, up to t.To. It doesn't fall back to
+// reading the whole copy if the engine has purged deletions in the meantime.
 func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
-	// Only copies that are saved whole may still be in their chains, and those are never Open.
+	// IsIdle means that the copy receives no changes. Only a copy with t.Whole may still be in its
+	// chain, and so receive any. t.Open is never set for such a copy.
 	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole, CannotFlush: r.cannotFlush}
 	return func(yield func(mcbp.Frame, error) bool) {
 		if err := r.connect(ctx); err != nil {

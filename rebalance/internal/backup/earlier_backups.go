@@ -71,9 +71,9 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 	return s, s.check(ctx, all, progress)
 }
 
-// suggestEarlier warns if an earlier backup contains documents where the chosen backup has none.
-// wanted is a filter in addition to the [Source]'s, and foundAny is true if any change has passed
-// both filters.
+// suggestEarlier warns if the chosen backup has no documents, overall or in some vbuckets, but an
+// earlier backup has some there. Only changes that the [Source] selects and that the function
+// wanted accepts are considered. foundAny says whether the chosen backup has any such change.
 func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
 	if s.index.Node != "" {
 		return

@@ -32,14 +32,16 @@ func (b *bucket) readConfig(ctx context.Context) (engineConfig, error) {
 	return stats, err
 }
 
-// isEphemeral also checks the policy, because an embedded node without a disk calls every bucket
-// ephemeral, but reports no policy for it.
+// isEphemeral reports whether the bucket is ephemeral. The bucket's type is not enough to tell,
+// because an embedded node without a disk calls every bucket ephemeral. So the bucket must also
+// have a policy for when its memory is full, which that node doesn't report.
 func (c engineConfig) isEphemeral() bool {
 	return c["ep_bucket_type"] == "ephemeral" && c["ep_ephemeral_full_policy"] != ""
 }
 
-// mayPurgeWithin reports whether a tombstone may be gone once it has reached age. For those
-// that an ephemeral bucket purges at any age, see [vbucket.underMap].
+// mayPurgeWithin reports whether the engine may have purged a tombstone of the given age. It
+// doesn't cover the tombstones of durable deletes, which an ephemeral bucket may purge at once: see
+// [vbucket.underMap].
 func (c engineConfig) mayPurgeWithin(age time.Duration) bool {
 	limit := c["ep_persistent_metadata_purge_age"]
 	if c.isEphemeral() {

@@ -20,8 +20,8 @@ type cacheUsage struct {
 	// evictions.
 	evictions map[string]uint64
 	documents uint64
-	// isEvicting means that an engine is above its high watermark, so that it will
-	// evict within seconds.
+	// isEvicting means that an engine's memory use is above its high watermark, so the engine will
+	// evict documents within seconds.
 	isEvicting bool
 }
 

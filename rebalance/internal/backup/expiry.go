@@ -16,11 +16,12 @@ import (
 )
 
 // A collection's maxTTL caps the expiry of every write, including that of a restored document, and
-// replicas apply the cap again. Documents that were written before the maxTTL was set can exceed
-// it. So their collection only gets its maxTTL once all copies have received them.
+// replicas apply the cap again. But a backup can contain documents that expire later than the cap
+// allows, because they were written before the maxTTL was set. To preserve their expiry, a restore
+// only sets the collection's maxTTL once all copies have received them.
 
-// exceededLimits returns the maxTTL of each collection in the backup in which a selected change
-// exceeds that maxTTL, by collection id.
+// exceededLimits finds the backup's collections whose maxTTL would shorten the expiry of a selected
+// document. It returns the maxTTL of each of them, by collection id.
 func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 	open := maps.Clone(s.limits)
 	found := map[uint32]int64{}
@@ -50,9 +51,13 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 }
 
 // postponeLimits decides which collections only get their maxTTL at the end of the restore.
-// Collections that already existed are only changed if the whole manifest is restored, and never if
-// they have a maxTTL that differs from the backup's. The exception is a new bucket's default
-// collection, which a restore can't create. Any other difference gets a warning.
+//
+// A collection that existed before the restore normally stays as it is, with a warning if its
+// maxTTL differs from the backup's. There are two exceptions:
+//   - A restore of the whole manifest, or a catch-up, may change the collection, unless it already
+//     has a maxTTL that differs from the backup's.
+//   - A new bucket's default collection may get the backup's maxTTL, because a restore can't create
+//     that collection.
 func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64) error {
 	whole := r.policy.WholeManifest || r.policy.CatchUp
 	lifted := map[uint32]int64{}
@@ -92,8 +97,10 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 	return nil
 }
 
-// mayLimitDefault reports whether the default collection can get a limit without affecting anyone
-// else's documents, and without undoing an edit. In doubt it can't, which leads to a warning.
+// mayLimitDefault reports whether the restore may give the default collection a maxTTL of the given
+// seconds. The bucket must be empty, so that nobody else's documents are affected. It also mustn't
+// be the bucket that was backed up, where the restore could undo a later edit of the maxTTL. If in
+// doubt, mayLimitDefault returns false, and the caller warns.
 func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 	limits := maxttl.Limits{Bucket: r.maxTTL, Collections: map[uint32]int64{0: seconds}}
 	m, err := r.bucket.routes.Map(ctx)
@@ -110,7 +117,8 @@ func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 	return !slices.ContainsFunc(actives(m), mayHaveDocuments)
 }
 
-// imposeLimits sets the limits that were postponed, and waits until they are on disk.
+// imposeLimits gives the collections the maxTTLs that [restoration.postponeLimits] has put off
+// until the end of the restore. It waits until those changes are on disk.
 func (r *restoration) imposeLimits(ctx context.Context, progress Progress) error {
 	limits := map[uint32]int64{}
 	for _, to := range r.collections {
@@ -154,8 +162,9 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 	return nil
 }
 
-// warnOfBucketLimit warns of documents that exceed the bucket's own maximum TTL. That limit is not
-// postponed: it belongs to the manager, and setting it on a bucket with documents needs consent.
+// warnOfBucketLimit warns of documents whose expiry the bucket's own maximum TTL has shortened. A
+// restore can delay setting a collection's maximum TTL, but not the bucket's. That setting belongs
+// to the manager, and applying it to a bucket with documents needs the operator's consent.
 func (s *source) warnOfBucketLimit(documents, seconds int64) {
 	if documents > 0 {
 		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+

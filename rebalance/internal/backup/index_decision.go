@@ -24,8 +24,8 @@ type index struct {
 	// backup is finished.
 	Started  time.Time `json:"started"`
 	Finished time.Time `json:"finished,omitzero"`
-	// Manifest names the collections that existed at the end. The documents of all
-	// others count as dropped.
+	// Manifest names the collections that existed at the end of the backup. The documents of all
+	// other collections count as dropped.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
 	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not
@@ -45,20 +45,22 @@ type vbucket struct {
 
 // position is the end of a snapshot, from which the next stream can continue.
 type position struct {
-	// UUID is the newest entry of the failover log. Older entries aren't kept, since every rollback
-	// leads to seqno 0.
+	// UUID is the newest entry of the failover log. Older entries would only help to roll back part
+	// of the way. They aren't kept, because after any rollback the vbucket is read again from seqno
+	// 0.
 	UUID  uint64 `json:"uuid,string"`
 	Seqno uint64 `json:"seqno"`
-	// Manifest is the highest manifest UID that a change of collections has mentioned.
+	// Manifest is the highest manifest UID in the collection events that the vbucket has streamed so
+	// far.
 	Manifest uint64 `json:"manifest,omitempty"`
 	// Map is the version of the map under which a vbucket of an ephemeral bucket was read. Since
 	// 1.0.
 	Map string `json:"map,omitempty"`
 }
 
-// file is a file of changes.
+// file describes a file with the changes that one stream of a vbucket has delivered.
 type file struct {
-	// After is the seqno from which its stream was requested.
+	// After is the seqno from which the stream was requested, so the file only has later changes.
 	After   uint64 `json:"after"`
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
@@ -120,16 +122,20 @@ func (v vbucket) withFile(end position, f file) vbucket {
 	return v
 }
 
-// fromScratch returns the entry of a vbucket that must be read in full. Every rollback requires a
-// full read: the earlier files contain either changes that the cluster has lost, or documents whose
-// deletions were purged, which a restore would bring back.
+// fromScratch returns the index entry for a vbucket that must be read from seqno 0. That is
+// necessary after every rollback, because the vbucket's earlier files can't be built on. They
+// contain either changes that the cluster has lost, or deleted documents whose tombstones have been
+// purged. A restore would bring those back.
 func fromScratch() vbucket { return vbucket{Full: true} }
 
-// underMap returns the entry from which a vbucket of an ephemeral bucket can continue.
+// underMap returns the index entry from which to stream a vbucket of an ephemeral bucket, given the
+// version of the current map. If the map has changed since the vbucket was last read, the stream
+// must start from seqno 0.
 //
-// Such a bucket may purge the tombstone of a durable delete at once. The copy that did so then
-// refuses to continue an older stream, but a copy that was built later knows nothing of the purge.
-// A move doesn't show in the failover log, so only an unchanged map proves that the copy is the
+// The reason is that an ephemeral bucket may purge the tombstone of a durable delete at once. The
+// copy that did so then refuses to continue a stream from before the purge. But a copy that was
+// built later knows nothing of the purge, and would continue the stream without the deletion. A
+// move doesn't show in the failover log, so only an unchanged map proves that the copy is still the
 // same.
 func (v vbucket) underMap(version string) vbucket {
 	if v.Map != version && v.Seqno > 0 {
@@ -190,7 +196,8 @@ func (c chain) newest() entry { return c[len(c)-1] }
 type locatedFile struct {
 	file
 	path string
-	// superseded means that every change in the file counts as a deletion.
+	// superseded means that a later backup has read the vbucket in full. Every change in this file
+	// then counts as a deletion of its key: see [changesSince].
 	superseded bool
 }
 
@@ -266,10 +273,13 @@ func (pi planInputs) plan() index {
 	return x
 }
 
-// obsoleteBackups returns the backups of the bucket identified by uuid that are older than its
-// newest intact full backups, of which keep are retained. They are sorted newest first, so that an
-// interrupted deletion leaves no increment without its base. foreign lists the backups that are not
-// known to belong to that bucket, and must be kept. intact is only called if its result matters.
+// obsoleteBackups chooses which backups of the bucket identified by uuid to delete. The argument
+// keep is how many intact full backups to retain, counting from the newest. The result old has all
+// backups that are older than those. It is sorted newest first, so that an interrupted deletion
+// leaves no increment without its base.
+//
+// The result foreign lists the backups that are not known to belong to the bucket, and so must be
+// kept. The function intact is only called if its result matters.
 func obsoleteBackups(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
 	var fulls []int // positions in own, the newest first
 	var own []entry

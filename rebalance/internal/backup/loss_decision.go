@@ -11,10 +11,12 @@ import (
 // documents. The failover log distinguishes backups from before and after the loss, without relying
 // on a clock.
 
-// beforeLoss returns the positions in entries of the backups that contain the documents that vb has
-// lost, oldest first. history is the vbucket's failover log. Usually one backup is enough: the
-// newest with a different history. But if that backup was taken after an earlier, unacknowledged
-// loss, the backup before it is needed too.
+// beforeLoss finds the backups that contain the documents that vb has lost. It returns their
+// positions in entries, oldest first. history is the vbucket's current failover log.
+//
+// Usually one backup is enough: the newest one whose UUID for vb is not in history. But that backup
+// may itself have been taken after an earlier loss that nobody had acknowledged. The backup from
+// before that loss is then needed too.
 func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.FailoverEntry) (needed []int) {
 	for at, e := range slices.Backward(entries) {
 		if !e.complete() || e.index.identity() != bucket {

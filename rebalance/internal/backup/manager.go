@@ -21,8 +21,8 @@ import (
 // This file sends a restore's changes of collections to the bucket's manager, which has a queue
 // for them.
 
-// errNoManager means that the bucket has no manager that this restore can use: it is down, older
-// than 1.2, another product, or doesn't accept our login.
+// errNoManager means that the bucket has no manager that this restore can use. The manager may be
+// down, be older than 1.2, be another product, or refuse our login.
 var errNoManager = errors.New("no manager takes the change")
 
 const (

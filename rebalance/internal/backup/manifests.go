@@ -15,7 +15,8 @@ import (
 
 // This file reads and changes the collections manifests of a bucket's nodes.
 
-// actives lists the nodes that have active vbuckets, in the order of their first ones.
+// actives returns the addresses of the nodes that have active vbuckets, sorted by each node's
+// lowest active vbucket.
 func actives(m *route.Map) (addrs []string) {
 	for vb := range m.VBuckets() {
 		if addr, ok := m.Active(uint16(vb)); ok && !slices.Contains(addrs, addr) {
@@ -32,9 +33,11 @@ type nodeManifest struct {
 	addr string
 }
 
-// manifests returns the manifests of the [actives]. err is set if any of them doesn't answer. There
-// are none if two nodes use the same id for different collections. After such a conflict, all nodes
-// must answer.
+// manifests returns the manifest of each node that has active vbuckets. If some nodes don't answer,
+// it returns the manifests of the others, together with an error.
+//
+// If two nodes use the same id for different collections, it returns only an error. After such a
+// conflict, it returns no manifests until all nodes answer and agree.
 func (b *bucket) manifests(ctx context.Context, m *route.Map) (all []nodeManifest, err error) {
 	seen := map[uint32]string{}
 	for _, addr := range actives(m) {
@@ -111,8 +114,10 @@ func changed(m collections.Manifest, change collections.Restore) (_ collections.
 
 var errNotTaken = errors.New("not all nodes have taken the change of the collections")
 
-// editManifest makes a change, through the manager if possible, and succeeds once the nodes show
-// it. It returns the additions that aren't allowed; a dry run only finds those.
+// editManifest changes the bucket's manifest, through the manager if possible, and succeeds once
+// the nodes show the change. The result refused lists the scopes and collections that can't be
+// added, with the reasons. In a dry run, editManifest only computes that result, and changes
+// nothing.
 func (r *restoration) editManifest(ctx context.Context, change collections.Restore) (refused map[string]error, err error) {
 	direct := directWriter{bucket: r.bucket, change: change, refusedOver: map[string]uint64{}}
 	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
@@ -162,12 +167,14 @@ type directWriter struct {
 	bucket     *bucket
 	change     collections.Restore
 	hasWritten bool
-	// refusedOver has the uid that a node had when it last refused a manifest.
+	// refusedOver records, by address, the UID of the manifest that a node had when it last refused
+	// one of ours.
 	refusedOver map[string]uint64
 }
 
-// write sends next to the nodes, and stops at the first that fails. It sends nothing if a node
-// would lose a collection that another writer has created there.
+// write sends the new manifest, the argument next, to one node after another, and stops at the
+// first failure. It sends nothing if the new manifest would remove a collection that another writer
+// has created on one of the nodes.
 func (d *directWriter) write(ctx context.Context, m *route.Map, all []nodeManifest, next collections.Manifest) error {
 	for _, its := range all {
 		kept, _, err := changed(its.Manifest, d.change)

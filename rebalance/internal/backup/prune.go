@@ -76,9 +76,9 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 		}
 		err = p.deleteAt(ctx, t, seqno)
 		if errors.Is(err, errNoDocument) {
-			// The unreadable item is no document, so it may be the prepare of a durable write,
-			// which stays in the file with a second copy of the value. A compaction drops a prepare
-			// without reading it. It fails if there is any other damage.
+			// The unreadable item is not a document. It may be the prepare of a durable write, which
+			// stays in the file with a second copy of the value. Compact the file, because a compaction
+			// drops a prepare without reading it. If the file has any other damage, the compaction fails.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
 			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
@@ -157,15 +157,17 @@ func (p *pruner) keyAt(ctx context.Context, t workercmd.Tail, seqno uint64) ([]b
 	return nil, errNoDocument
 }
 
-// deleteAt deletes the document with a seqno, and returns once that is on disk. Streams can fail
-// for other reasons too, so it refuses a document that a client can read.
+// deleteAt deletes the document with the given seqno, and returns once the deletion is on disk. If
+// a client can read the document, the stream must have failed for another reason, so deleteAt
+// returns an error instead.
 func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) error {
 	key, err := p.keyAt(ctx, t, seqno)
 	if err != nil {
 		return err
 	}
-	// A stream of keys has no CAS, so fetch it separately. Do so before the read: the deletion then
-	// fails if a client has written the document since.
+	// A stream of keys doesn't include the CAS, so fetch it separately. Do that before the GET below
+	// checks that the document is unreadable. If a client writes the document after that check, the
+	// CAS no longer matches, and the deletion fails.
 	cas, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: t.VB, Key: key})
 	if err != nil {
 		return fmt.Errorf("reading the document's metadata: %w", err)
@@ -184,10 +186,13 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	}
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
 	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
-		// A deletion can fail for two reasons. If the document has extended attributes, the engine
-		// reads the value, in order to keep the system's attributes. And if the bucket has a
-		// minimum durability, the deletion needs a majority. A SET_WITH_META has neither problem,
-		// so use it to write an empty version that has already expired.
+		// The deletion has failed for one of two reasons:
+		//   - The document has extended attributes, so the engine tried to read the value in order to
+		//     keep the system attributes.
+		//   - The bucket has a minimum durability, so the deletion needs a majority of the copies.
+		//
+		// SET_WITH_META has neither problem, so use it to write an empty version that has already
+		// expired.
 		expired := write{change: change{key: key, expiry: 1}, vb: t.VB, step: opSetWithMeta, replaces: cas}
 		expired.rev = 2 // a rollback would take revision 1 for the key's first version
 		_, err = p.do(ctx, expired.request())

@@ -29,14 +29,16 @@ const (
 
 // Restored counts the keys of a restore by outcome.
 type Restored struct {
-	// Backup is the number of the backup; 0 if the restore has not begun.
+	// Backup is the number of the backup that is restored. It is 0 if the restore has not begun.
 	Backup int `json:"backup"`
-	// Since is the backup that the bucket had before a catch-up. Since 0.9.
+	// Since is only set by a catch-up. It is the number of the backup that the bucket equalled
+	// before. Release 0.9 added this field.
 	Since    int   `json:"since,omitempty"`
 	Restored int64 `json:"restored"`
-	// Removed are documents that were deleted from the bucket, because of [Policy].Delete.
+	// Removed counts the documents that the restore has deleted from the bucket because of
+	// [Policy].Delete.
 	Removed int64 `json:"removed"`
-	// Tombstones were restored because they have extended attributes.
+	// Tombstones counts the tombstones that were restored because they have extended attributes.
 	Tombstones int64   `json:"tombstones,omitempty"`
 	Skipped    Skipped `json:"skipped"`
 	// Evicted means that the bucket is a cache, and has deleted documents to make room. Since 0.8.
@@ -189,8 +191,8 @@ type restoration struct {
 	collections map[uint32]*destination
 	counts      tally
 	tooBig      atomic.Pointer[[]byte]
-	// diskless, lww and maxTTL, in seconds, are the bucket's settings. shortened counts the
-	// documents that exceed maxTTL.
+	// diskless, lww and maxTTL are the bucket's settings; maxTTL is in seconds. shortened counts the
+	// restored documents that expire earlier because of maxTTL.
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64
@@ -248,7 +250,8 @@ func (r *restoration) vbucketOf(c change) uint16 {
 
 func (r *restoration) wants(vb uint16) bool { return len(r.vbuckets) == 0 || r.vbuckets[vb] }
 
-// firstStep is like [Policy.firstStep], but also handles changes that are not selected, or whose
+// firstStep returns the first request to send for a change, or the outcome if no request is needed.
+// Unlike [Policy.firstStep], it also skips changes that are not selected, and those whose
 // collection the bucket lacks.
 func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode, outcome) {
 	step, skipped := r.policy.firstStep(c, now)
@@ -371,8 +374,9 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 	return nil
 }
 
-// observe polls all copies of the vbuckets in open once. It returns the receipts of the vbuckets
-// with a copy that isn't ready, and the reason for one such copy.
+// observe asks each copy of the vbuckets in open, once, whether it has stored the restore's writes.
+// It returns the part of open for which some copy has not confirmed that yet, and the reason for
+// one such copy.
 func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {

@@ -82,17 +82,18 @@ const (
 type Policy struct {
 	// Overwrite replaces existing documents with the backup's versions.
 	Overwrite bool
-	// Delete deletes the documents that the backup records as deleted. With Overwrite, that
-	// includes those that have expired.
+	// Delete deletes the documents that the backup records as deleted. If Overwrite is set too, it
+	// also deletes the documents whose version in the backup has expired.
 	Delete bool
-	// CatchUp makes a bucket that equals an earlier backup equal the chosen one, by applying only
-	// the changes in between. It refuses any other bucket, and excludes all other options.
+	// CatchUp applies only the changes between an earlier backup and the chosen one. The bucket must
+	// equal that earlier backup, or it is refused. CatchUp can't be combined with any other option.
 	CatchUp bool
-	// DryRun only counts, and changes nothing.
+	// DryRun counts what a restore would do, and changes nothing.
 	DryRun bool
-	// PlannedMaxTTL is for a dry run: the bucket's maximum TTL will be changed to this first.
+	// PlannedMaxTTL makes a dry run assume that the bucket's maximum TTL will be changed to this
+	// value before the real restore.
 	PlannedMaxTTL *time.Duration
-	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
+	// VBuckets, if not empty, limits the restore to these vbuckets of the target bucket.
 	VBuckets []uint16
 	// BeforeLoss restores each of the VBuckets from the last backup taken before that vbucket was
 	// recreated empty, instead of from the backup that the [Source] names.
@@ -100,8 +101,9 @@ type Policy struct {
 	// Into is the target collection; by default, the one with the same name. If it is set, the
 	// [Source] must select exactly one collection.
 	Into string
-	// WholeManifest restores the backup's manifest in one step and with its ids, if
-	// the bucket has never had collections. Existing collections without a maxTTL get the backup's.
+	// WholeManifest restores the backup's manifest in one step, including its ids, provided that the
+	// bucket has never had collections. It also gives existing collections the maxTTL from the
+	// backup, if they have none.
 	WholeManifest bool
 }
 
@@ -160,12 +162,17 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 // write is a change that is being written to a bucket. Its key begins with the id of the target
 // collection.
 //
-// To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without
-// conflict resolution, an engine with full eviction would not check its disk, and would overwrite
-// an evicted document. With it, however, an existing deletion wins because it has more revisions.
-// So after a refusal, GET_META reads the existing version, and a deletion or an expired document is
-// replaced provided that its CAS is unchanged. A tombstone is restored in the same steps with
-// DEL_WITH_META, at first with metadata that lose against any existing version.
+// Writing a document only if its key doesn't exist can take three requests:
+//   - ADD_WITH_META comes first. It asks for conflict resolution, because otherwise an engine with
+//     full eviction would not check its disk, and would overwrite an evicted document.
+//   - With conflict resolution, even an existing deletion makes the engine refuse the request,
+//     because the deletion has a higher revision. So after a refusal, GET_META reads the existing
+//     version.
+//   - If that version is a deletion or has expired, a third request replaces it, provided that its
+//     CAS is unchanged.
+//
+// A tombstone is restored in the same steps, using DEL_WITH_META. Its first request has metadata
+// that lose the conflict resolution against any existing version.
 type write struct {
 	change
 
@@ -173,11 +180,12 @@ type write struct {
 	lww  bool
 	vb   uint16
 	step mcbp.Opcode
-	// replaces is the CAS of the version to replace, or 0. present means that this version is a
-	// document.
+	// replaces is the CAS of the existing version that the write replaces, or 0. present is true if
+	// that version is a document, rather than a deletion.
 	replaces uint64
 	present  bool
-	// unanswered is the last write that may or may not have been executed, or 0.
+	// unanswered is the opcode of the last write request that got no answer, and so may or may not
+	// have been executed. It is 0 if there was none.
 	unanswered mcbp.Opcode
 }
 
@@ -191,14 +199,15 @@ const (
 var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWithMeta, opDelWithMeta, mcbp.OpDelete}
 
 const (
-	// newCASWithoutResolution are the options of SET_WITH_META.
+	// newCASWithoutResolution combines two options of SET_WITH_META: the engine generates a new CAS,
+	// and skips conflict resolution.
 	newCASWithoutResolution = 0x0c
 	// forceAccept is an option that lww buckets require unless the engine generates the CAS. Other
 	// buckets reject the option.
 	forceAccept = 0x02
-	// casOffset is added to a restored document's CAS where the engine can't be asked to generate a
-	// new one, so that clients that still hold the old CAS fail. It is half the range of the CAS's
-	// logical counter, or about 33 µs.
+	// casOffset is added to a restored document's CAS in the requests that can't ask the engine to
+	// generate a new CAS. A conditional write by a client that still holds the old CAS then fails, as
+	// it should. The offset is half the range of the CAS's logical counter, or about 33 µs.
 	casOffset = 1 << 15
 )
 
@@ -211,8 +220,8 @@ func (w *write) request() mcbp.Packet {
 	if w.deleted && w.replaces == 0 {
 		rev, cas = 1, casOffset
 	}
-	// A tombstone has no expiry, so the engine uses the current time as its deletion time, and
-	// doesn't purge it at once.
+	// For a tombstone, the engine takes the expiry field as the time of deletion. Our tombstones have
+	// an expiry of 0, which makes the engine use the current time, so it doesn't purge them at once.
 	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
 	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
 	if w.step == opSetWithMeta || w.replaces != 0 {
@@ -240,7 +249,7 @@ func (w *write) handleAnswer(f mcbp.Frame, p Policy) (outcome, error) {
 	case status == mcbp.StatusKeyNotFound && (w.step == mcbp.OpDelete || p.DryRun):
 		return p.outcomeOf(w.change, false), nil
 	case (status == mcbp.StatusKeyExists || status == mcbp.StatusKeyNotFound) && (w.step == mcbp.OpGetMeta || w.replaces != 0):
-		// The key has changed since the last answer.
+		// The key has changed since the previous response, so start over with the first request.
 		w.step = opAddWithMeta
 		w.replaces = 0
 		w.present = false
@@ -311,8 +320,10 @@ func (r *receipt) request() mcbp.Packet {
 	return mcbp.Packet{Opcode: mcbp.OpObserveSeqno, VBucket: r.vb, Value: binary.BigEndian.AppendUint64(nil, r.uuid)}
 }
 
-// handleObservation handles a copy's answer; the active's must come first. It returns nil if that
-// copy has everything on its disk, or in memory if the bucket has no disk.
+// handleObservation handles one copy's answer to the question of how far it has stored its changes.
+// It must be called for the active before the replicas, because the active's answer sets the seqno
+// that all copies must reach. It returns nil if the copy has reached that seqno on disk, or in
+// memory if the bucket has no disk.
 func (r *receipt) handleObservation(f mcbp.Frame, active, diskless bool) error {
 	const uuidAt, persistedAt, highAt, length = 3, 11, 19, 27
 	v, status := f.Value(), f.Status()

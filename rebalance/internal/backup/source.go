@@ -39,8 +39,8 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries are the folder's backups up to the chosen backup, and chain those that it builds on.
-	// chain is nil if vbuckets come from different backups.
+	// entries lists the folder's backups up to the chosen one. chain is the chosen backup with those
+	// that it builds on, or nil if different vbuckets come from different backups.
 	entries []entry
 	chain   chain
 	// lacking is an error that lists the vbuckets that are in no backup.
@@ -49,10 +49,11 @@ type source struct {
 	// files of the other vbuckets.
 	vbuckets []sourceVBucket
 	damage   error
-	// empty has the vbuckets that have no files.
+	// empty records which vbuckets have no files in the backup.
 	empty map[int]bool
-	// layout has the collections that existed at the end of the backup; any other collection had
-	// been dropped. selected is the subset of their names to use.
+	// The embedded layout has the collections that existed at the end of the backup; any other
+	// collection had been dropped by then. selected has the names of the collections that the
+	// [Source] selects, by id.
 	layout
 	selected map[uint32]string
 	// unfinished is the number of a newer backup that was passed over, or 0.
@@ -127,7 +128,9 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 	if err := s.readManifest(); err != nil {
 		return err
 	}
-	// Clients choose a key's vbucket, so one that hashes differently may have put it elsewhere.
+	// A key is normally in the vbucket that it hashes to. But clients choose the vbucket, and a
+	// client with another hash function may have put the key elsewhere. So only leave out the other
+	// vbuckets if all keys are found.
 	if some := s.vbucketsOfKeys(all); len(some) < len(all) && s.hasAllKeys(ctx, some) {
 		all = some
 	}
@@ -165,8 +168,9 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 	return nil
 }
 
-// vbucketsOfKeys returns the vbuckets that the selected keys hash to. It returns all of them unless
-// that saves work, given that they are then read twice.
+// vbucketsOfKeys returns the vbuckets that the selected keys hash to. The caller reads these twice,
+// first to check that they have the keys. So if they are more than half of all vbuckets, narrowing
+// the selection saves no work, and vbucketsOfKeys returns all.
 func (s *source) vbucketsOfKeys(all []sourceVBucket) []sourceVBucket {
 	if len(s.Keys) == 0 || len(s.Prefixes) > 0 || len(s.index.VBuckets) == 0 {
 		return all
@@ -214,9 +218,10 @@ func (s *source) warnf(format string, args ...any) {
 // collection's hexadecimal id follows it.
 const unknownScope = "_unknown."
 
-// nameUnknown assigns names to collections that occur in diverged changes but are missing from the
-// manifest. Such collections were not necessarily dropped: older releases saved the manifest of an
-// engine that had forgotten its collections.
+// nameUnknown makes up names for the collections that occur in the changes, but are missing from
+// the manifest. It only does so for a backup of one node's diverged changes. In such a backup, a
+// missing collection was not necessarily dropped, because older releases could save the manifest of
+// an engine that had forgotten its collections.
 func (s *source) nameUnknown(ctx context.Context) error {
 	if s.index.Node == "" {
 		return nil

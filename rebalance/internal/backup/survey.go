@@ -89,13 +89,14 @@ func Count(ctx context.Context, a Access) (documents uint64, err error) {
 
 // Contents describes the documents of a backup.
 type Contents struct {
-	// Restored is the dry run of a restore into a new bucket.
+	// Restored has the counts that a restore into a new bucket would report.
 	Restored Restored
 	// KeyBytes and ValueBytes are the total size of the documents that would be restored.
 	KeyBytes, ValueBytes int64
 }
 
-// Measure reads a backup. It needs no bucket; maxTTL is the limit that the bucket will have.
+// Measure reads a backup, and describes what a restore into a new bucket would write. That bucket
+// need not exist. maxTTL is the maximum TTL that it will have.
 func Measure(ctx context.Context, from Source, maxTTL time.Duration, progress Progress) (Contents, error) {
 	s, err := from.open(ctx, progress)
 	if err != nil {

@@ -31,8 +31,9 @@ func (r *tailReader) fails(ctx context.Context, t workercmd.Tail, after uint64) 
 	return false, nil
 }
 
-// lastUnreadable returns the seqno of the last unreadable document in the tail t. The caller must
-// know that there is such a document, and that its seqno is no higher than the argument limit.
+// lastUnreadable returns the seqno of the last unreadable document in the range of changes that t
+// describes. The caller must know that there is such a document, and that its seqno is no higher
+// than the argument limit.
 func (r *tailReader) lastUnreadable(ctx context.Context, t workercmd.Tail, limit uint64) (uint64, error) {
 	for before := t.From; before+1 < limit; {
 		middle := before + (limit-before)/2
@@ -48,8 +49,11 @@ func (r *tailReader) lastUnreadable(ctx context.Context, t workercmd.Tail, limit
 	return limit, nil
 }
 
-// salvage is like read. If the stream fails, it sets isPartial, and continues after the last
-// unreadable document. It also reads a copy whose flushes fail, as they do with a damaged index.
+// salvage is like read, but gets what it can from a damaged copy. If the stream fails at an
+// unreadable document, salvage sets *isPartial, and continues after the last unreadable document.
+//
+// It also works if the engine can't write the copy's changes to disk, which happens if the index in
+// the copy's file is damaged.
 func (r *tailReader) salvage(ctx context.Context, t workercmd.Tail, isPartial *bool) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		r.cannotFlush = r.flushesFail(ctx, t)

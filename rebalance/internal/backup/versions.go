@@ -18,9 +18,11 @@ const keysInMemory = 200_000
 // keyHash is long enough to rule out collisions.
 type keyHash [16]byte
 
-// finalVersions yields the last change of each key of a vbucket. It calls replay twice, and replay
-// must yield the same changes each time, oldest first; count is their number. If count exceeds
-// inMemory, the keys are partitioned by hash, and the parts are spilled to a temporary file.
+// finalVersions yields the last change of each key of a vbucket.
+//
+// The function replay supplies the vbucket's changes, oldest first, and count is their number. It
+// is called twice, and must yield the same changes both times. If count exceeds inMemory, the keys
+// are partitioned by hash, and the parts are spilled to a temporary file.
 func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemory int, yield func(mcbp.Frame) error) error {
 	last, outdated := make(map[keyHash]int, min(count, inMemory)), make([]byte, count/8+1) // a bit for each change
 	note := func(key keyHash, at int) error {

@@ -49,9 +49,11 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 	if err != nil {
 		return err
 	}
-	// Attempt fails if the node can't grant the features, or if the router's own connection,
-	// checked, is to a different bucket than m describes. Deleting a bucket closes its connections,
-	// so an answer on checked proves that the new connection is to the same bucket.
+	// Make sure that the new connection is to the bucket that m describes, and not to a later bucket
+	// of the same name. Attempt passes in the router's own connection as the argument checked, and
+	// fails if that connection is to a different bucket. Deleting a bucket closes its connections. So
+	// if that connection still answers a NOOP, the new connection is to the same bucket. The attempt
+	// also fails if the node can't grant the features.
 	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, checked *kv.Client) error {
 		if _, err := checked.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop}); err != nil {
 			return err
@@ -75,8 +77,9 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 // connection.
 func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
 
-// awaitAnswers waits for answers as long as the connection transfers any data. It gives up early on
-// an unresponsive node that has been failed over.
+// awaitAnswers sends the requests, and waits for their answers. It keeps waiting while the
+// connection transfers any data, and gives up once the connection has stalled for
+// [bucket.stallLimit]. It gives up sooner if the stalled node has been failed over.
 func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	watcher := task.Group{Cancel: func() { cancel(nil) }}

@@ -10,10 +10,12 @@ import (
 )
 
 // After a restart, an engine's copies revert to their states on disk: a copy may lack writes, and
-// an outdated copy may be active again. So a command must only reach the incarnation of the bucket
-// that its sender has checked; each restart begins a new incarnation. A repair names the
-// incarnation in its commands. A move instead requires that the bucket admits clients. That proves
-// that the incarnation has been checked, because only a repair admits clients.
+// an outdated copy may be active again. Each restart therefore begins a new incarnation of the
+// bucket, and a command must only reach the incarnation that its sender has checked.
+//
+// A repair ensures that by naming the incarnation in its commands. The commands of a move name
+// none, and instead require that the bucket admits clients. After a restart, only a repair admits
+// clients again, so a bucket that admits them has been checked.
 
 // connector returns the connection to use for one command. That connection doesn't reconnect.
 type connector func(context.Context) (engineconn.KV, error)
@@ -25,9 +27,9 @@ func (w *worker) repairConnector(t workercmd.Token) connector {
 	}
 }
 
-// moveConnector is the connector for the commands of a move. A move may notice an engine's restart
-// before the rebalancer does. The connector then returns the same error that the rebalancer would
-// report for the restart.
+// moveConnector returns the connection for one command of a move. It fails if the bucket doesn't
+// admit clients, which means that the engine has restarted. A move may notice that restart before
+// the rebalancer does, so the error is the same that the rebalancer would report.
 func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	node, _, err := w.nodes.main.Pin(ctx)
 	if err != nil {
@@ -40,20 +42,22 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading detects a restart of the engine for commands that name no incarnation of the bucket.
-// A command names none if the manager or the engine has no ID for the incarnation. Since a restart
-// breaks the connection, firstReading remembers the connection on which the copies were first read
-// in this epoch. It stores the channel that is closed when that connection breaks. It is safe for
-// concurrent use.
+// firstReading detects a restart of the engine when a command doesn't say which incarnation of the
+// bucket it expects. That happens if the manager or the engine has no ID for the incarnation.
+//
+// A restart breaks all connections. So firstReading remembers the connection on which the copies
+// were first read in this epoch, by storing the channel that is closed when that connection breaks.
+// It is safe for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }
 
-// forget clears the remembered connection. It must be called when an epoch begins.
+// forget clears the remembered connection. It must be called when an epoch begins, so that only
+// restarts after the new epoch's first reading of the copies are detected.
 func (r *firstReading) forget() { r.lost.Store(nil) }
 
 // note remembers the current connection to node, unless one is remembered already. It must be
-// called before the copies are read.
+// called before the copies are read, so that no restart after that reading goes unnoticed.
 func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
 	lost, err := node.Connected(ctx)
 	if err == nil {

@@ -27,8 +27,8 @@ type Demotion struct {
 }
 
 const (
-	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the
-	// managers' timeout for the agent.
+	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the time
+	// for which a manager waits for the agent's answer.
 	demoteWait = 1500 * time.Millisecond
 	// demoteTimeout is the timeout of one attempt, demoteInterval the time between two.
 	demoteTimeout  = 10 * time.Second
@@ -36,10 +36,12 @@ const (
 )
 
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the
-// bucket's tree and all streams into the node's engine, because a takeover still in progress could
-// make a copy active again. If the node does not answer within the time in the argument wait,
-// Demote returns, but keeps trying in the background until Demote is called again, the bucket's
-// tree is started again, or the manager is gone.
+// bucket's supervision tree and all streams into the node's engine, because a takeover still in
+// progress could make a copy active again.
+//
+// The argument wait limits how long Demote waits for the node. If the node hasn't answered by then,
+// Demote returns, and the attempts continue in the background. They end when Demote is called
+// again, when the supervision tree is started again, or when the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := p.endDemotion(ctx, bucket, node)
 	_, err := p.Stop(ctx, bucket, node)
@@ -95,7 +97,8 @@ type demotion struct {
 	bucket, node string
 	vbs          []uint16
 	replications Replications
-	// callerErr returns an error if the caller has gone before the process starts.
+	// callerErr is the Err method of the context that was passed to [Pool.Demote]. If that context
+	// has already ended when the process starts, the start fails.
 	callerErr func() error
 
 	// done is closed at the end. The fields below are valid from then on.

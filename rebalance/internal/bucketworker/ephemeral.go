@@ -9,10 +9,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// An engine reports the copies of an ephemeral bucket as if their disk had stalled at seqno 0. The
-// worker treats all changes in such a copy as persisted, as the engine's own SEQNO_PERSISTENCE
-// does. This is safe because a restart never loses only the newest changes: it loses the whole
-// copy, and a missing copy counts as having lost everything.
+// An ephemeral bucket has no disk, so an engine reports a persisted seqno of 0 for its copies, as
+// if their disk had stalled. The worker instead treats all changes in such a copy as persisted, as
+// the engine's own SEQNO_PERSISTENCE does.
+//
+// That is safe because a restart can't leave such a copy with only its older changes. It loses the
+// whole copy, and a missing copy is known to have lost everything.
 
 // bucketKind caches whether the bucket on a connection is ephemeral. The value can't become stale,
 // because a restart of the engine closes the connection.
@@ -56,10 +58,12 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 	return kind.ephemeral, nil
 }
 
-// noteBuilt records a reading of an ephemeral copy that a move has just built. The argument reached
-// is the seqno that the move has waited for. Before the next poll, the copy may be added to the
-// map, and its active may be lost. To prove how complete the copy is in that case, the tracker in
-// snapshots.go needs an earlier reading, which this function provides.
+// noteBuilt reads the state of an ephemeral copy that a move has just built, and gives it to the
+// [snapshotTracker]. The argument reached is the seqno that the move has waited for.
+//
+// The tracker needs an earlier reading to prove how complete a copy is. The next regular poll may
+// come too late to provide one: by then the copy may have been added to the map, and its active may
+// have been lost.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
@@ -73,8 +77,9 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// The copy is only known to be complete up to the seqno that the move has waited for.
-		// info.High proves nothing, because the next snapshot may begin while the engine answers.
+		// The copy is only known to be complete up to the seqno that the move has waited for. It may
+		// not be complete up to info.High, because the next snapshot may begin while the engine puts
+		// its answer together.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err

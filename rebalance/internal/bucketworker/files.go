@@ -18,9 +18,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The type downloads manages the copying of vbuckets as files. The rules that protect an engine are
-// enforced here, by asking the engine itself, so they also hold for downloads that an earlier
-// manager has left running.
+// The type downloads manages the copying of vbuckets as files. It enforces the rules that protect
+// an engine, such as the limit on concurrent downloads. It does so by asking the engine which
+// downloads are running, so the rules also cover downloads that an earlier manager has left
+// running.
 type downloads struct {
 	// conn is a separate connection for the commands about files. If those commands hang, the move
 	// can then still continue with DCP on the worker's main connection.
@@ -65,12 +66,13 @@ const (
 	longestPoll  = 100 * time.Millisecond
 )
 
-// longPoll is how long a command waits for a download before it answers anyway.
+// longPoll is how long a command waits for a download. If the download hasn't finished by then, the
+// command answers with its current status.
 func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
-// withClient calls f with the client of the given connection, whichever incarnation of the bucket
-// the engine has. It doesn't call f if the context fence has ended by the time the connection is
-// up.
+// withClient calls f with the client of the connection conn. It doesn't check whether the engine
+// has restarted, so f may reach any incarnation of the bucket. It doesn't call f if the context in
+// the argument fence has ended by the time the connection is up.
 func (w *worker) withClient(
 	ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error,
 ) error {
@@ -96,8 +98,9 @@ func (w *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func
 
 var errStillDownloading = errors.New("an earlier download of the vbucket is still running")
 
-// release releases the file snapshot of vb, but fails if its download is still running. A released
-// download would continue undetected, and a second one would write into the same file.
+// release makes the engine release its file snapshot of vb, but fails if the snapshot is still
+// being downloaded. Releasing it wouldn't stop that download, but only hide it, and a second
+// download would then write into the same file.
 func release(ctx context.Context, engine *kv.Client, vb uint16) error {
 	switch status, err := engine.SnapshotStatus(ctx, vb); {
 	case err != nil || status == kv.SnapshotNone:
@@ -134,8 +137,8 @@ func checkFile(stats map[string]uint64, maxBytes uint64) error {
 	case stats["db_file_size"] > maxBytes:
 		return fmt.Errorf("the file has grown to more than %d MiB", maxBytes>>20)
 	case stats["last_persisted_snap_end"] > stats["high_seqno"]:
-		// A replica was promoted in the middle of a snapshot, and has not been written to since. A
-		// copy of its file would have to roll back.
+		// This active was promoted from a replica in the middle of a snapshot, and has not been written
+		// to since. A replica that was built by copying this file would have to roll back.
 		return errors.New("the file ends in the middle of a DCP snapshot")
 	}
 	return nil
@@ -170,8 +173,8 @@ func (w *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 	return answer, err
 }
 
-// start starts a download as soon as the engine can accept another one, unless the context in the
-// argument waiting ends first.
+// start starts a download as soon as the engine can accept another one. The second context limits
+// the wait for that: if it ends first, start returns false.
 func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb uint16, source kv.Endpoint) (started bool, err error) {
 	select {
 	case d.starting <- struct{}{}:
@@ -243,7 +246,8 @@ func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err er
 	return bytes, err
 }
 
-// loadGrace is how long a load may continue after its epoch or its worker has ended.
+// loadGrace is how long an engine may go on loading downloaded files after the command's epoch or
+// the worker has ended.
 const loadGrace = 5 * time.Second
 
 // loadFiles makes the engine load the downloaded files. It uses a dedicated connection, which

@@ -38,8 +38,9 @@ const (
 	// extra query.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
-	// sharedFor is how long the health checks may reuse the result of a poll of the copies, instead
-	// of querying the engine themselves. The health checks are scheduled just after each poll.
+	// sharedFor is how long the result of a poll of the copies stays usable for the health checks,
+	// which then needn't query the engine themselves. The health checks are scheduled to run just
+	// after each poll.
 	sharedFor = time.Second
 )
 
@@ -48,8 +49,8 @@ const (
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// The field commands counts the worker's commands that had begun, and that had ended, when the
-	// engine was asked.
+	// The field commands says how many of the worker's commands had begun, and how many had ended, at
+	// the time when the engine was asked.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
@@ -73,7 +74,9 @@ func sameStreams(a, b []dcp.ReplicationStatus) bool {
 	})
 }
 
-// isSettled reports whether no copy can change without getting a new seqno or state.
+// isSettled reports whether any change of the copies would show in the engine's list of seqnos.
+// That is so if every copy is an active or a replica, is not in the middle of a snapshot, and has
+// everything on disk.
 func (r reading) isSettled() bool {
 	for _, info := range r.copies {
 		listed := info.State == mcbp.VBucketActive || info.State == mcbp.VBucketReplica
@@ -132,8 +135,8 @@ func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, id
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// isIdle reports whether the readings have been the same for long enough, and no command has begun
-// since. The caller must hold d.mu.
+// isIdle reports whether the engine has reported the same copies for at least idleAfter, and the
+// worker has begun no command since the last report. The caller must hold d.mu.
 func (d *idleDetector) isIdle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }

@@ -13,17 +13,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Once an active is lost, there is no way to find out how far its replicas were behind. The manager
-// has polled that active, but may be lost along with it. So a worker in an agent polls the seqnos
-// of the nodes that it replicates from, and reports how recently each replica had all of its
-// active's changes.
+// Once an active is lost, it is too late to find out how far its replicas were behind. The manager
+// knows that from its polls of the active, but it may be lost together with the active. So a worker
+// in an agent keeps its own record. It polls the seqnos of the nodes that it replicates from, and
+// reports how recently each replica had all of its active's changes.
 
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
 // lagOffset is how long after each of the manager's polls the worker polls its producers. Both poll
-// at fixed ticks of the clock. With this offset, if a producer doesn't answer, the lag exceeds
-// [minLag] by the time of the manager's next poll.
+// at fixed ticks of the clock, so the offset stays the same. It is chosen so that the manager
+// learns of an unresponsive producer at once: if a producer misses one poll, the lag already
+// exceeds [minLag] at the manager's next poll.
 const lagOffset = 750 * time.Millisecond
 
 // minLag is the smallest lag that is reported. Any smaller lag is rounded up to it, so that the
@@ -36,8 +37,9 @@ type position struct {
 	seqno uint64
 }
 
-// positions holds the last two positions of each vbucket's active, the newer one first. They are
-// kept after the stream ends, because a failover ends the stream before it compares the copies.
+// positions holds the seqno of each vbucket's active at the last two polls, the newer one first.
+// The seqnos are kept after the vbucket's stream has ended, because a failover first ends the
+// stream, and then needs them to compare the copies.
 type positions struct {
 	mu sync.Mutex
 	of map[uint16][2]position
@@ -52,9 +54,11 @@ func (p *positions) add(vb uint16, newest position) {
 	p.of[vb] = [2]position{newest, p.of[vb][0]}
 }
 
-// lag returns the value of [workercmd.Copy].Lag for the replica of vb: the age of the newest
-// position of its active that the replica has reached, or 0 if it has reached neither. The argument
-// complete is the seqno up to which the replica is complete.
+// lag returns the value of [workercmd.Copy].Lag for the replica of vb. The argument complete is the
+// seqno up to which the replica is complete.
+//
+// Two seqnos of the active are on record, each with the time of its poll. The result is the age of
+// the newest of them that the replica has reached, or 0 if it has reached neither.
 func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -146,8 +150,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 	}
 	defer func() {
 		// Reset the connection after two timeouts in a row, because it may hang permanently. Don't
-		// reset it after the first: a new connection has no backlog, and would hide a slow link
-		// before the manager has seen the lag.
+		// reset it after the first timeout, which may just mean that the link is slow. A new connection
+		// has no backlog, so its poll would succeed, and hide the slow link before the manager has seen
+		// the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()
@@ -155,8 +160,8 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// Don't report the seqnos of a restarted engine until it admits clients. Until then, the
-		// manager still needs the positions that were recorded before the restart.
+		// Don't report the seqnos of a restarted engine until it admits clients. They would replace the
+		// seqnos that were recorded before the restart, which the manager needs until then.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

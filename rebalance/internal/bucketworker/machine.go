@@ -5,23 +5,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// machine decides which commands of a worker may run, and when. A command runs only in the prepared
-// epoch. Commands for the same vbucket run in order, and commands for different vbuckets run
-// concurrently. The machine has no goroutine, clock or socket.
+// machine decides which commands of a worker may run, and when. Each rebalance or janitor run has
+// an epoch, which a manager announces with [workercmd.Prepare]. Only the commands of the current
+// epoch may run. Commands for the same vbucket run in order, and commands for different vbuckets
+// run concurrently. The machine has no goroutine, clock or socket.
 type machine struct {
-	// prepared is the current epoch, 0 if only reads are allowed.
+	// prepared is the current epoch, whose commands may run. If it is 0, only reads are allowed.
 	prepared uint64
 	// The field preparing is the next epoch, which begins once the commands of older epochs have
 	// ended. It is 0 if no epoch is being prepared.
 	preparing uint64
-	// settled means that the replications have accepted the epoch that is being prepared.
+	// settled means that the replications have accepted the next epoch, and refuse lower ones.
 	settled bool
 	waiting []int // callers waiting for the epoch that is being prepared
-	// suspended means that the manager that prepared the epoch is gone, so its commands are
-	// refused. That lasts until the same manager is back, or until a manager prepares an epoch
-	// again.
+	// suspended means that the manager that began the current epoch is gone, so its commands are
+	// refused. That lasts until the same manager is back, or until a manager sends a new
+	// [workercmd.Prepare].
 	suspended bool
-	// replaced means that the manager that prepared the epoch will not come back.
+	// replaced means that the manager that began the current epoch will not come back.
 	replaced bool
 
 	// queue has the accepted commands by caller ID.
@@ -48,9 +49,10 @@ type (
 	// armGrace starts a timer for [workercmd.Limits.Grace]. When it fires, the process calls
 	// machine.graceOver with this epoch.
 	armGrace struct{ Epoch uint64 }
-	// resetNode closes and reopens the connections to the node, which ends every command on them.
+	// resetNode closes and reopens the connections to the node, which makes every command that is
+	// using them fail.
 	resetNode struct{}
-	// nowServing means that an epoch is prepared.
+	// nowServing reports that the switch to an epoch is complete, so that its commands may run.
 	nowServing struct{ Epoch uint64 }
 )
 
@@ -88,14 +90,15 @@ func (m *machine) start() (effects []effect) {
 	return effects
 }
 
-// handleCommandEnd handles the end of a command. The process answers the caller itself.
+// handleCommandEnd records that a command has ended, and returns the effects that were waiting for
+// that. They don't include the answer to the command's caller, which the [process] sends itself.
 func (m *machine) handleCommandEnd(id int) []effect {
 	m.queue.Ended(id)
 	return append(m.start(), m.finishPreparing()...)
 }
 
-// suspend is called when the manager is gone. It makes the commands that have not started fail, and
-// also any unfinished preparation of an epoch.
+// suspend is called when the manager is gone. The commands that have not started yet fail. If a
+// switch to a new epoch is in progress, that fails too.
 func (m *machine) suspend() (effects []effect) {
 	m.suspended = true
 	for _, q := range m.queue.Drop() {
@@ -107,15 +110,16 @@ func (m *machine) suspend() (effects []effect) {
 	return append(effects, m.answerWaiting(dcp.ErrSuspended)...)
 }
 
-// replace records that the manager will not come back. A new preparation is then required, even for
-// the epoch that is already prepared.
+// replace records that the manager will not come back. No command is accepted until a manager sends
+// a new [workercmd.Prepare], even if that manager uses the same epoch.
 func (m *machine) replace() { m.suspended, m.replaced = true, true }
 
-// resume lets the manager that prepared the epoch continue.
+// resume is called when the manager of the current epoch is back. Its commands are accepted again,
+// unless it has been replaced meanwhile.
 func (m *machine) resume() { m.suspended = m.replaced }
 
-// prepare accepts a request to switch to an epoch. It is answered once nothing of a
-// lower epoch is running.
+// prepare accepts a request to switch to an epoch. The request is answered once all work of lower
+// epochs has ended.
 func (m *machine) prepare(id int, epoch uint64) []effect {
 	switch {
 	case epoch == 0 || epoch < m.newestEpoch():
@@ -151,8 +155,8 @@ func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 		m.settled = true
 		return m.finishPreparing()
 	}
-	// Nothing may change until the next preparation, because the replications may still be working
-	// on lower epochs.
+	// The replications have not accepted the epoch, so they may still be working on lower ones.
+	// Refuse all changes until a manager has successfully switched to an epoch.
 	m.prepared, m.preparing = 0, 0
 	return m.answerWaiting(err)
 }

@@ -33,7 +33,8 @@ type Options struct {
 	StateSet func(bucket, node string, s workercmd.CopyState)
 }
 
-// Settings are fixed while the tree of a bucket on a node runs.
+// Settings apply to the supervision tree of one bucket on one node. They can't change while that
+// tree runs.
 type Settings struct {
 	// Connections is the number of connections per replication.
 	Connections int

@@ -27,8 +27,8 @@ type Pool struct {
 	Options
 
 	mu sync.Mutex
-	// trees has the replications of all workers. Traffic is counted here rather than in a process,
-	// because the throttle needs current numbers.
+	// trees has the replications of each worker's supervision tree. The pool counts their traffic
+	// directly, rather than asking a process, because the throttle needs current numbers.
 	trees map[bucketOnNode]Replications
 	// demotions are the names of the processes that [Pool.Demote] has started. Some may have ended.
 	demotions map[string]bool
@@ -44,26 +44,28 @@ type bucketOnNode struct{ bucket, node string }
 
 var _ workercmd.Workers = (*Pool)(nil)
 
-// New returns a pool without trees.
+// New returns an empty pool. [Pool.Start] adds supervision trees to it.
 func New(o Options) *Pool {
 	return &Pool{
 		Options: o, trees: map[bucketOnNode]Replications{}, demotions: map[string]bool{}, stopping: map[bucketOnNode]chan struct{}{},
 	}
 }
 
-// poolName is the name of the supervisor of all trees.
+// poolName is the name of the supervisor above all of the pool's supervision trees.
 const poolName = "members"
 
-// Child describes the supervisor of all trees. It starts empty.
+// Child describes the supervisor above all of the pool's supervision trees. That supervisor starts
+// without children.
 func (p *Pool) Child() supervisor.ChildSpec {
 	return supervisor.Sub(poolName, supervisor.Spec{Name: poolName, Log: p.Log, Events: p.SupervisorEvents}, actors.WithName(poolName))
 }
 
-// treeName returns the name of a tree, which also appears in the log.
+// treeName returns the name of the supervision tree of a bucket on a node. The name also appears in
+// the log.
 func treeName(bucket, node string) string { return bucket + " on " + node }
 
-// workerName returns the registered name of a worker. It begins with "agent", because released
-// versions use that name for workers in the tree, in logs and in events.
+// workerName returns the registered name of a worker. For compatibility, it begins with "agent":
+// released versions call workers that in the supervision tree, in logs and in events.
 func workerName(bucket, node string) string { return "agent/" + bucket + "/" + node }
 
 // Worker returns the process that answers commands with a [workercmd.Answer]. Commands that change
@@ -86,9 +88,11 @@ func (p *Pool) Start(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// StartWith is like Start, but uses the settings s, and reports whether the tree was already
-// running. A running tree keeps its settings. If a worker from before a supervisor restart is still
-// shutting down, StartWith waits for it.
+// StartWith is like Start, but uses the settings s. It reports whether the supervision tree was
+// already running, in which case the tree keeps its old settings.
+//
+// After a restart of the supervisor, the previous worker may still be shutting down. StartWith then
+// waits for it.
 func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (running bool, err error) {
 	if err := p.awaitStop(ctx, bucket, node); err != nil {
 		return false, err
@@ -126,8 +130,9 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 	}
 }
 
-// tree describes the supervision tree of a bucket on a node. If the replications restart, they no
-// longer have a prepared epoch, so the worker restarts with them, and has to be prepared again.
+// tree describes the supervision tree of a bucket on a node. If the replications restart, they
+// forget the current epoch. So the worker restarts with them, and accepts no changes until a
+// manager sends it a new [workercmd.Prepare].
 func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, error) {
 	child, handle, err := p.Replicate(bucket, node, s)
 	if err != nil {
@@ -148,16 +153,17 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 	}), nil
 }
 
-// stopTimeout is the timeout for stopping a tree. It is far more than a tree needs to close its
-// connections.
+// stopTimeout is the timeout for stopping the supervision tree of a bucket on a node. It is far
+// more than the tree needs to close its connections.
 const stopTimeout = 10 * time.Second
 
-// Stop ends a tree if it exists. It returns, by vbucket, the seqno up to which the node may have
-// confirmed durable writes. It closes the connections without sending the node anything.
+// Stop ends the supervision tree of bucket on node, if there is one. It returns, by vbucket, the
+// seqno up to which the node may have confirmed durable writes. It closes the connections without
+// sending the node anything.
 //
 // If ctx ends first, Stop fails, but the tree is still stopped in the background. The stop can't be
-// abandoned halfway, because it begins by sealing the replications, so that they confirm no more
-// writes. A tree that kept running after that could never replicate again.
+// abandoned halfway, because its first step permanently keeps the replications from confirming any
+// more writes. A tree that kept running after that could never replicate again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error
@@ -192,8 +198,9 @@ func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirm
 	}
 }
 
-// awaitStop waits until no Stop of a tree is in progress. Otherwise a start could find the old tree
-// running, or the Stop could end the new one.
+// awaitStop waits until no call of [Pool.Stop] is in progress for bucket on node. Without this
+// wait, a start could find the old supervision tree still running, or the Stop could end the new
+// tree.
 func (p *Pool) awaitStop(ctx context.Context, bucket, node string) error {
 	p.mu.Lock()
 	done := p.stopping[bucketOnNode{bucket, node}]
@@ -233,8 +240,9 @@ func (p *Pool) register(bucket, node string, r Replications) {
 	p.trees[at] = r
 }
 
-// unregister removes the replications of a worker. Their connections may take a moment to close,
-// but confirm nothing any more.
+// unregister removes the replications of a worker, and returns how far they may have confirmed
+// durable writes. Their connections may take a moment to close, but confirm no further writes
+// meanwhile.
 func (p *Pool) unregister(bucket, node string) (confirmed workercmd.Confirmed) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -266,7 +274,8 @@ func (p *Pool) Buckets(node string) (buckets []string) {
 	return buckets
 }
 
-// Count sets the vbuckets whose traffic to a node counts as move traffic.
+// Count tells the pool which of the bucket's vbuckets are being moved to node. The traffic of those
+// vbuckets is added to the total that [Pool.Carried] returns.
 func (p *Pool) Count(bucket, node string, vbs []uint16) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -324,8 +333,9 @@ func (p *Pool) ExpectFrom(bucket, node string, producers []string) {
 	}
 }
 
-// Suspend notifies the workers that the manager is gone. Requests not yet sent to a KV node fail
-// with [dcp.ErrSuspended]. Lost streams are still restored.
+// Suspend notifies the workers that the manager is gone. Requests that have not been sent to a KV
+// node yet fail with [dcp.ErrSuspended]. Replication continues, and streams that break are still
+// reopened.
 func (p *Pool) Suspend() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -338,7 +348,8 @@ func (p *Pool) Suspend() {
 	}
 }
 
-// Drop is [Pool.Suspend] for one tree, which is about to be stopped.
+// Drop is like [Pool.Suspend], but only for the worker of bucket on node. It is called when that
+// worker's supervision tree is about to be stopped.
 func (p *Pool) Drop(bucket, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -349,13 +360,13 @@ func (p *Pool) Drop(bucket, node string) {
 	}
 }
 
-// Replace notifies the workers that the last manager will not come back. The next manager must
-// prepare them.
+// Replace notifies the workers that their previous manager will not come back. They accept no
+// changes until the next manager sends them a [workercmd.Prepare].
 func (p *Pool) Replace() {
 	p.each(func(at bucketOnNode, _ Replications) { p.Worker(at.bucket, at.node).Cast(replaced{}) })
 }
 
-// Continue notifies the workers that the last manager is back.
+// Continue undoes [Pool.Suspend]: it notifies the workers that the same manager is back.
 func (p *Pool) Continue() {
 	p.each(func(at bucketOnNode, r Replications) {
 		p.Worker(at.bucket, at.node).Cast(continued{})

@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// process is a worker. Nothing else changes the vbucket states and inbound streams of its bucket on
-// its node. Its [machine] decides what may run when. The work runs outside the mailbox loop, so the
-// worker always responds. After a restart it only answers reads until it is prepared.
+// process is the actor of a worker. Nothing else changes the vbucket states and inbound streams of
+// its bucket on its node. Its [machine] decides which command may run when. Commands run outside
+// the mailbox loop, so the worker always responds. After a restart, the worker only accepts reads,
+// until a manager begins an epoch with [workercmd.Prepare].
 type process struct {
 	actors.Base
 	worker
@@ -20,8 +21,8 @@ type process struct {
 	machine machine
 	lastID  int
 	callers map[int]actors.From
-	// fence ends when a higher epoch begins or the manager is gone. Requests that have not been
-	// sent to a node by then are dropped.
+	// The context fence is cancelled when a higher epoch begins or the manager is gone. Requests that
+	// have not been sent to a node by then are dropped.
 	fence    context.Context
 	endFence context.CancelCauseFunc
 }
@@ -41,7 +42,7 @@ type (
 		err   error
 	}
 	graceOver struct{ epoch uint64 }
-	// idleSince is the call of [Pool.IdleSince].
+	// idleSince is the message with which [Pool.IdleSince] queries a worker.
 	idleSince struct{}
 	// suspended says that the manager is gone.
 	suspended struct{}
@@ -109,9 +110,9 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	case idleSince:
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
 	case workercmd.Ahead:
-		// The message includes the caller's next command, but the worker ignores that part.
-		// Starting the next command early only serves to save a round trip to a remote agent, and
-		// this worker runs in the same program as its caller.
+		// An Ahead also carries the caller's next command, so that a remote agent can start it early
+		// and save a round trip. This worker runs in the same program as its caller, so there is
+		// nothing to save. It ignores the next command.
 		return p.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:
 		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))
@@ -174,9 +175,9 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Cancel the waits for persistence, because a wait that the node never answers
-				// would block all other waits. The callers of these waits belong to older epochs,
-				// and have either gone or will ask again.
+				// Cancel all pending waits for the node to persist writes, because one that the node never
+				// answers would block the others. They were requested in older epochs, and their callers
+				// have either gone or will ask again.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})

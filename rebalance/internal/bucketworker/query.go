@@ -49,9 +49,9 @@ func (w *worker) query(ctx context.Context, items bool) (any, error) {
 	return answer, err
 }
 
-// lastAnswer remembers the previous answer, so that the next one can share its unchanged maps. The
-// agent and the manager can then skip a repeated answer: see [workercmd.Copies.Repeats]. It is safe
-// for concurrent use.
+// lastAnswer remembers the worker's previous answer to a [workercmd.Query], so that the next answer
+// can reuse the Go maps whose content is unchanged. The agent and the manager can then recognise a
+// repeated answer, and skip it: see [workercmd.Copies.Repeats]. It is safe for concurrent use.
 type lastAnswer struct {
 	mu     sync.Mutex
 	infos  map[uint16]kv.VBucketInfo
@@ -63,7 +63,8 @@ type lastAnswer struct {
 // replica is complete.
 type lagFunc func(vb uint16, complete uint64) time.Duration
 
-// next returns the copies and streams of an answer.
+// next builds the copies and streams for the next answer to a query. It reuses the parts of the
+// previous answer that have not changed.
 func (l *lastAnswer) next(infos map[uint16]kv.VBucketInfo, status dcp.Status, lag lagFunc) workercmd.Copies {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,8 +179,8 @@ func liveStreams(status dcp.Status) map[uint16]string {
 	return streams
 }
 
-// minutesSince returns the age of each time in last. It rounds up to whole minutes, so that answers
-// stay the same while replications are live.
+// minutesSince returns the age of each time in last, rounded up to whole minutes. Thanks to the
+// rounding, the worker's answers to queries stay the same while replications are live.
 func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Duration {
 	ago := make(map[string]time.Duration, len(last))
 	for node, at := range last {

@@ -37,8 +37,8 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 		estimate, err := w.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
 		return workercmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
 	case workercmd.AwaitPersisted:
-		// No deadline, because engines decide how long to wait and the move watches the progress.
-		// The wait ends with the connection or the worker.
+		// This wait needs no deadline. The engine has its own timeout, and the move that asked notices
+		// if there is no progress. The wait also ends when the connection closes or the worker stops.
 		err := w.nodes.persistence.wait(ctx, r.VB, r.Seqno)
 		if errors.Is(err, mcbp.StatusTemporaryFailure) {
 			return workercmd.Persisted{Again: true}, nil
@@ -67,8 +67,9 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
 }
 
-// expel executes a [workercmd.Expel], and returns the dead copies. It reads the copies' states
-// last, when they can no longer change.
+// expel executes a [workercmd.Expel], and returns the vbuckets whose copies on this node are in the
+// state dead. It reads the states after the streams have been closed, when no takeover by those
+// consumers can change them any more.
 func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	if err := w.replications.Expel(ctx, r.Consumers); err != nil {
 		return workercmd.Expelled{}, err
@@ -83,8 +84,9 @@ func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	return answer, err
 }
 
-// readHistory answers a [workercmd.ReadHistory]. It reads the failover log before the seqnos, so
-// that the seqnos belong to that log or a newer one.
+// readHistory answers a [workercmd.ReadHistory]. It reads the failover log first and the seqnos
+// second. So if the log changes in between, the seqnos are newer than the log that is returned, and
+// never older.
 func (w *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
 	node, incarnation, err := w.nodes.main.Pin(ctx)
 	if err != nil {

@@ -43,8 +43,9 @@ func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	return records
 }
 
-// Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to
-// restore it. Workers that do not answer before ctx ends are left out.
+// Orphaned returns, by bucket, the vbuckets whose stream is missing and won't be reopened
+// automatically, because that is up to the owner that controls the stream: see
+// [dcp.Status].Orphaned. Workers that do not answer before ctx ends are left out.
 func (p *Pool) Orphaned(ctx context.Context) map[string][]uint16 {
 	orphaned := map[string][]uint16{}
 	for _, record := range p.Records(ctx, false) {

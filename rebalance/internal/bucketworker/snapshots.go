@@ -47,18 +47,21 @@ type snapshotReading struct {
 	live     map[uint16]bool
 	previous *snapshotReading
 	copies   map[uint16]kv.VBucketInfo
-	// marked are the vbuckets whose newest snapshot marker is from their live stream.
+	// marked records the vbuckets whose newest snapshot marker is known to have arrived on their
+	// current live stream, rather than on an earlier one.
 	marked map[uint16]bool
 }
 
 // copyResets tracks the resets of one copy: the commands that may delete it or roll it back.
 type copyResets struct {
 	running int
-	// The field last dates this copy's latest reset. The tracker counts the finished resets of all
-	// copies, and last is the value of that count just after the reset.
+	// The field last tells when this copy's latest reset finished, relative to other events. The
+	// tracker counts the finished resets of all copies, and this field has the value of that count
+	// just after the reset.
 	last uint64
-	// failed means that a reset has failed, for example by a timeout. The engine may still carry
-	// that reset out later, unless the copy has had a live stream since.
+	// failed means that a command to delete or roll back the copy has failed, for example by a
+	// timeout. The engine may still carry that command out later, unless the copy has had a live
+	// stream since.
 	failed bool
 }
 
@@ -70,8 +73,8 @@ type snapshotTracker struct {
 	ended  uint64
 	resets map[uint16]*copyResets
 	last   *snapshotReading
-	// The field built has a reading of each copy that a move has built. Such a reading may be newer
-	// than the one in the field last.
+	// The field built has, for each copy that a move has built, the reading that was taken just after
+	// the build. It may be newer than the last regular reading of all copies.
 	built map[uint16]*snapshotReading
 }
 
@@ -119,7 +122,8 @@ func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 	}
 }
 
-// begin starts a reading. It must be called before the engine is asked, with a fresh status of the
+// begin starts a new reading of the copies, which [snapshotTracker.finish] completes. It must be
+// called before the engine is asked for the copies' states, with a fresh status of the
 // replications.
 func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotReading {
 	r := &snapshotReading{client: client, requests: status.VBucketRequests, live: map[uint16]bool{}, marked: map[uint16]bool{}}
@@ -134,9 +138,12 @@ func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotR
 	return r
 }
 
-// finish raises the complete seqnos in the engine's answer, in place, and keeps the answer for the
-// next reading. The argument status is the status of the replications, and must have been read
-// after the engine answered.
+// finish completes the reading r with copies, the engine's answer. Wherever an earlier reading
+// proves that a copy is complete up to a higher seqno, finish raises its CompleteSeqno in place. It
+// keeps the answer for comparison with the next reading.
+//
+// The argument status is the status of the replications, and must have been read after the engine
+// answered.
 func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucketInfo, status dcp.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -162,7 +169,8 @@ func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucke
 	}
 }
 
-// finishBuilt keeps the reading of a single copy.
+// finishBuilt is like [snapshotTracker.finish] for a single copy that a move has just built. It
+// only stores the copy's state, for comparison with later readings.
 func (t *snapshotTracker) finishBuilt(r *snapshotReading, vb uint16, info kv.VBucketInfo) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -15,15 +15,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// openStreams executes a [workercmd.OpenStreams], with which a repair ends.
+// openStreams executes a [workercmd.OpenStreams], which is the last command of a repair.
 //
-// A vbucket whose stream has crashed a connection is in quarantine. Its stream is scheduled to open
-// later, and the command doesn't wait for that stream. The exception is a vbucket whose stream
-// would roll the replica back. That stream is requested at once, because the request is refused,
-// and the refusal makes the janitor compare the copies again.
-//
-// If the command allows its streams to roll copies back, no stream is put off. That permission
-// rests on the janitor's comparison of the copies, which could be out of date later.
+// A vbucket whose stream has crashed a connection is in quarantine. Its stream is only scheduled to
+// open later, and the command doesn't wait for it. There are two exceptions, in which the stream is
+// requested at once:
+//   - The stream would roll the replica back. The request is then refused, and that refusal is
+//     needed to make the janitor compare the copies again.
+//   - The command allows its streams to roll copies back. That permission rests on the janitor's
+//     comparison of the copies, which could be out of date later.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
@@ -66,11 +66,12 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	return w.replications.ResumeLater(ctx, r.Epoch, quarantined)
 }
 
-// resume opens streams without rolling a copy back. Streams that have no connection after the
-// command's ConnectTimeout fail, and are left to open in the background.
+// resume opens streams without rolling a copy back. If a stream still has no connection after the
+// command's ConnectTimeout, resume reports it as failed, although the attempts to open it continue
+// in the background.
 //
-// resume keeps waiting for the streams that do have a connection. If they were left to finish in
-// the background, the next epoch would reset a connection that is merely slow.
+// resume keeps waiting for the streams that do have a connection. If those were still opening when
+// the next epoch began, that epoch would reset their connection, although it is merely slow.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
@@ -91,8 +92,9 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 		return err
 	}
 
-	// Cancelling the call has lost the results of the streams that do have a connection. Ask for
-	// those again, because the janitor needs to know which of them would roll back.
+	// The check above has cancelled Resume, so we have no results for the streams that do have a
+	// connection. Call Resume again for those streams, because the janitor needs to know which of
+	// them would roll back.
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError
@@ -133,9 +135,10 @@ const (
 	closeAttempts = 3
 )
 
-// endStreams executes a [workercmd.EndStreams]. It closes the connections first, because closing a
-// stream needs both nodes, and a failed-over producer may not respond. Streams that a live producer
-// has restored meanwhile are closed properly.
+// endStreams executes a [workercmd.EndStreams]. It closes the producers' connections first, because
+// closing a single stream needs both nodes, and a failed-over producer may not respond. A producer
+// that is still alive may reconnect meanwhile, so endStreams then also closes any restored streams
+// in the normal way.
 func (w *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, w.Limit(r))
 	defer cancel()

@@ -21,10 +21,12 @@ import (
 const (
 	// persistenceConnections is the number of connections for persistence waits.
 	persistenceConnections = 4
-	// The waits that have no connection yet share a poll of the persisted seqnos, normally every
-	// queuePollInterval. An engine flushes at its lowest priority, so on a busy machine frequent
-	// polls would delay the very flushes that they wait for. So if a poll is slow, the next
-	// interval is queuePollFactor times as long as that poll took, up to maxQueuePollInterval.
+	// While waits for persistence are queued for a connection, one shared poll checks their seqnos,
+	// normally every queuePollInterval.
+	//
+	// An engine writes to disk at its lowest priority, so on a busy machine frequent polls would
+	// delay the very writes that are awaited. Therefore, after a slow poll, the next interval is
+	// queuePollFactor times as long as that poll took, up to maxQueuePollInterval.
 	queuePollInterval, maxQueuePollInterval = 250 * time.Millisecond, 2 * time.Second
 	queuePollFactor                         = 15
 )
@@ -137,8 +139,8 @@ func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) 
 			return
 		}
 		for interval := queuePollInterval; timing.Sleep(ctx, interval); {
-			// Take the list of queued waits before reading the seqnos. If a wait began after the
-			// seqnos were read, they could be those of an old copy that has been replaced since.
+			// Take the list of queued waits before reading the seqnos. Otherwise a wait that began after
+			// the read could be ended by the seqno of an old copy, which has been replaced since.
 			queue := w.queue()
 			if len(queue) == 0 {
 				break
@@ -169,7 +171,8 @@ func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
 		}
 	})
 	if err != nil {
-		// Each wait still gets a connection in its turn, and reports any error that it meets there.
+		// It is enough to log this error, because the poll is only a shortcut. Each queued wait still
+		// gets a connection in its turn, and reports any error that it meets there.
 		w.log.Debug("persisted_seqnos_not_read", "err", err)
 		return nil
 	}

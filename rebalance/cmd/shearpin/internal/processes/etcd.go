@@ -19,7 +19,8 @@ type Member struct {
 	program string
 }
 
-// InEtcd is the store of managers that share the etcd of the cluster.
+// InEtcd can be passed to [Cluster.StartManager] in place of a file name. The manager then keeps
+// its store in the cluster's etcd, which all such managers share.
 const InEtcd = ""
 
 // StartEtcd starts an etcd with the given number of members. program is the command in

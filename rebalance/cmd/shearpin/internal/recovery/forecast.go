@@ -59,8 +59,9 @@ func (b Bucket) Lines() (lines []string) {
 	return lines
 }
 
-// Forecast returns the surviving copies of each bucket that the old store or a surviving node
-// knows, by bucket name. It changes no node.
+// Forecast finds out which copies are left on the surviving nodes, and returns them by bucket name.
+// It covers every bucket that is in the old store or on a surviving node. It changes nothing on the
+// nodes.
 func Forecast(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (map[string]Bucket, error) {
 	stored, err := store.NewBuckets(ctx, old)
 	if err != nil {
@@ -126,7 +127,8 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return nil, err
 		}
-		// the engine's bucket is newer than the stored one
+		// If the engine's map has another number of vbuckets than we have recorded, the engine's bucket
+		// is newer than the stored one. Use the engine's number.
 		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}

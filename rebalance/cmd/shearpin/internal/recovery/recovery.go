@@ -69,10 +69,13 @@ func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []reba
 	return slices.DeleteFunc(slices.Clone(lost), func(n rebalance.Node) bool { return !answers[n.Addr] })
 }
 
-// Run copies the old store into the new store in config, unless an earlier call has done so. It
-// then corrects the maps from the survivors, fails all other nodes over, and removes them. It can
-// be repeated until a manager has used the new store. The next rebalance recreates the vbuckets
-// that have no copy left.
+// Run carries out a recovery in three steps:
+//   - It copies the old store into config.Store, unless an earlier call has done so.
+//   - It corrects the maps according to what the surviving nodes have.
+//   - It fails all other nodes over, and removes them from the cluster.
+//
+// Run can be repeated as long as no manager has used the new store. Vbuckets that have no copy left
+// are recreated by the next rebalance.
 func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
 	buckets, err := Forecast(ctx, config, old, survivors)
 	if err != nil {

@@ -116,7 +116,8 @@ func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promot
 	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)
 }
 
-// keepCopy starts to rebuild the other copies from the chosen ones.
+// keepCopy handles a request that chooses which copies of some vbuckets to keep. It starts
+// rebuilding the other copies of those vbuckets from the chosen ones.
 func (m *Manager) keepCopy(ctx context.Context, r *http.Request, in rebalance.CopyChoice) (client.Started, error) {
 	return m.begin(ctx, func(ctx context.Context) (*rebalance.Run, error) {
 		return m.cluster.KeepCopy(ctx, r.PathValue("name"), in)

@@ -109,8 +109,9 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// If a request says which nodes to keep or remove, don't refuse it just because no bucket
-	// exists yet. The request may remove the very node that keeps the buckets from being created.
+	// A request that names no buckets is refused if no bucket exists yet. The exception is a request
+	// that says which nodes to keep or remove, because it may remove the very node that keeps the
+	// buckets from being created.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {
@@ -180,8 +181,8 @@ func (m *Manager) isCreating() bool {
 	return !isClosed(m.creationDone)
 }
 
-// createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether all
-// of them exist.
+// createBuckets creates the missing buckets one after another, and retries each creation until it
+// succeeds. It reports whether all of the buckets exist.
 func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketConfig) bool {
 	for i, bucket := range buckets {
 		logged := ""

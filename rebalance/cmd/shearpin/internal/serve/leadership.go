@@ -63,11 +63,11 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	return nil
 }
 
-// obstacle is a reason why a manager doesn't lead.
+// obstacle is a reason why this manager is not the cluster's leader.
 type obstacle struct {
-	// kind is one of the values of [client.Problem].Obstacle, or empty for ObstacleOther. Commands
-	// before 1.3 recognise every kind except ObstacleOther by the obstacle's text, so those texts
-	// mustn't change.
+	// kind is one of the values of [client.Problem].Obstacle; empty means ObstacleOther. For every
+	// other kind, the field text mustn't change, because shearpin commands before 1.3 recognise the
+	// kind by that text.
 	kind  string
 	text  string
 	since time.Time

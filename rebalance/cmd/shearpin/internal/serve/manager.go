@@ -54,7 +54,8 @@ type Manager struct {
 	// leader and its store is in etcd.
 	managers atomic.Pointer[surveyResult]
 	files    ownFiles
-	// lostButAnswering is as in client.Managers, or nil.
+	// lostButAnswering lists the machines that a recovery has declared lost, but whose addresses
+	// still accept connections. It is nil while no lost machines are being watched.
 	lostButAnswering atomic.Pointer[[]rebalance.Node]
 	// standbyCertificates lists the standbys' chains that expire soon, and etcdCertificates all the
 	// chains that etcd's members present. Both are nil unless this manager is the leader and its

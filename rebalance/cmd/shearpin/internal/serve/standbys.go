@@ -9,13 +9,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// roster lists the running managers, along with the information that determines which of them
-// belong to the cluster.
+// roster lists the running managers. It also has what is needed to decide which of them belong to
+// the cluster, such as the URLs in the configuration.
 type roster struct {
-	// leader is the profile of this manager, and leaderURL its entry in listed, or "".
+	// leader is the profile of this manager. leaderURL is this manager's URL in the field listed, or
+	// "" if it has none there.
 	leader    etcd.Profile
 	leaderURL string
-	// listed are the URLs of the configured managers.
+	// listed holds the URLs of the managers that the configuration names.
 	listed           []string
 	waiting, retired []etcd.Standby
 }
@@ -51,7 +52,9 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 	return standbys, strays
 }
 
-// isTaken reports whether a URL belongs to a manager that is known not to be retired.
+// isTaken reports whether url belongs to the leader, or to a waiting standby that has an ID. Such a
+// manager is known to be a current one, whereas a standby without an ID could be on a retired
+// machine.
 func (r roster) isTaken(url string) bool {
 	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
 }

@@ -71,7 +71,8 @@ func (f *follower) watch(ctx context.Context, lost func() bool) {
 	for progress := range f.run.Progress() {
 		f.publish(client.Update{Progress: &progress})
 	}
-	// Wait returns at once, because either the rebalance or the orchestrator has ended.
+	// The loop above only ends when the rebalance or its orchestrator has ended, so Wait returns at
+	// once.
 	report, err := f.run.Wait(ctx)
 	f.end(report, err, lost())
 }

@@ -107,8 +107,8 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 	return now
 }
 
-// watchLostMachines keeps m.lostButAnswering up to date. It is not part of the survey, which must
-// not wait for machines that are off.
+// watchLostMachines keeps m.lostButAnswering up to date. It runs separately from the periodic check
+// of the standbys and etcd, so that this check never waits for machines that are switched off.
 func (m *Manager) watchLostMachines(etcdStore *etcd.Store) {
 	lost, err := recovery.ReadLost(m.life, etcdStore)
 	if err != nil {

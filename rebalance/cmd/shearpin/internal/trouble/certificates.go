@@ -8,9 +8,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// certificates warns of the managers' certificates that have expired, or soon will. Each
-// certificate is only mentioned once, although several settings and machines may depend on it. For
-// the same reason, the result leaves out the certificates that [Warnings] already mentions.
+// certificates warns of the managers' certificates that have expired, or soon will. Several
+// settings and machines may use the same certificate, but it is only mentioned once. A certificate
+// that [Warnings] already mentions for a node is left out.
 func certificates(s client.Status, now time.Time) (found []Finding) {
 	config := s.Configuration
 	if len(config.Certificates) == 0 { // a manager before 1.3 only reports texts

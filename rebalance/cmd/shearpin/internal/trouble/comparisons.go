@@ -34,17 +34,18 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// cure holds the facts that determine the advice for a bad copy. Copies with the same cure share
-// one command. The fields keep and outside are as in [cluster.DifferingCopies].
+// cure holds the facts that determine the advice for a copy that differs or is unreadable. Copies
+// with equal cures are covered by one recommended command. The fields keep and outside are node
+// names, as in [cluster.DifferingCopies].
 type cure struct {
 	keep, outside string
-	// holders names the nodes that have the copies. It is only set if the operator has to choose
-	// among them. The chosen node needs a copy of every vbucket in the command, so vbuckets with
-	// different holders can't share a command.
+	// holders names the nodes that have the vbucket's copies. It is only set if the operator has to
+	// choose whose copy to keep. One recommended command covers several vbuckets, and the chosen node
+	// needs a copy of each of them. So vbuckets with different holders need separate commands.
 	holders string
 }
 
-// copyGroup has the vbuckets that need the same command, and the names of their copies.
+// copyGroup lists the vbuckets that one recommended command covers, and the names of their copies.
 type copyGroup struct {
 	cure
 	vbs   []uint16

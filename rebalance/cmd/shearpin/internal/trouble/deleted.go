@@ -9,9 +9,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Deleted says how to restore exactly those documents that keep-copy has deleted. It may suggest
-// several sources to restore from. The operator can try one after another, because a restore
-// doesn't overwrite existing documents.
+// Deleted returns findings about the unreadable documents that the command keep-copy has deleted.
+// They say how to restore exactly those documents, and may suggest several sources to restore from.
+// The operator can try one source after another, because a restore doesn't overwrite existing
+// documents.
 func Deleted(all []cluster.DeletedDocuments) (found []Finding) {
 	for _, d := range all {
 		addSource := func(text, folder string) {

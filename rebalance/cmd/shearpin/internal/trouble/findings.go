@@ -63,7 +63,8 @@ func ClientProblems(problems []cluster.HealthProblem) []Finding {
 	return each(Critical, append(advice.Once(names, onEngines), others...))
 }
 
-// Contested returns findings that explain why the manager leaves the contested members unchanged.
+// Contested returns findings about the members whose KV engines are the subject of a conflict. The
+// findings explain why the manager leaves those members unchanged.
 func Contested(members []cluster.ContestedMember) []Finding {
 	names, reasons := make([]string, len(members)), make([]string, len(members))
 	for i, m := range members {
@@ -90,7 +91,8 @@ func Saved(all []cluster.SavedChanges) (found []Finding) {
 	return found
 }
 
-// Bucket returns the problems that the janitor has found and could not repair, and possible losses.
+// Bucket returns the findings about one bucket: the problems that the janitor has found but could
+// not repair, and any possible loss of data.
 func Bucket(b cluster.BucketStatus) (found []Finding) {
 	if b.Hold != "" {
 		found = append(found, findingf(Critical, "%s is held: %s", b.Name, b.Hold))
@@ -148,10 +150,11 @@ func IsTemporary(kind cluster.HoldKind) bool {
 	return kind == cluster.HeldWaiting || kind == cluster.HeldUnknown
 }
 
-// shownReasons limits how many reasons for held vbuckets are shown.
+// shownReasons limits how many different reasons [heldFindings] shows.
 const shownReasons = 10
 
-// heldFindings returns a finding for each reason why vbuckets of b are held.
+// heldFindings returns findings about the held vbuckets of b, which are those that the janitor has
+// left unchanged because it can't repair them safely. There is one finding for each reason.
 func heldFindings(b cluster.BucketStatus) (found []Finding) {
 	type reason struct {
 		kind cluster.HoldKind
@@ -228,8 +231,8 @@ func Configuration(s client.Status) (found []Finding) {
 	return found
 }
 
-// hasFinding reports whether another finding already explains why a node is contested, or what is
-// wrong with its agent.
+// hasFinding reports whether another finding already explains the node's trouble: either a conflict
+// over its KV engine, or a problem with its agent.
 func hasFinding(s cluster.Status, node string) bool {
 	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return m.Node == node }) ||
 		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == node && n.Agent != nil && n.Agent.Reason != "" })

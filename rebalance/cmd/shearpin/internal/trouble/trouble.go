@@ -39,7 +39,8 @@ type Finding struct {
 	// Text introduces.
 	Cause   []string `json:"cause,omitempty"`
 	Details []string `json:"details,omitempty"`
-	// Example is one of the affected vbuckets. Its explanation says what to do.
+	// Example is one of the affected vbuckets. The operator can learn what to do by asking the
+	// manager to explain that vbucket.
 	Example *VBucket `json:"example,omitempty"`
 
 	// The fields vbuckets and condition are set if Text only says that some number of a bucket's
@@ -162,8 +163,9 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	return r
 }
 
-// Advice returns the manager's advice. If the advice is to rebalance, Advice prepends anything that
-// must be fixed first.
+// Advice returns the advice in the status s, adapted to any unfinished rolling restart or
+// replacement of machines. If it recommends a rebalance, the result begins with advice on what must
+// be fixed before that rebalance.
 func Advice(s cluster.Status) []cluster.Remedy {
 	s.Advice = allowForRestart(s)
 	if s.Replacement.Unfinished {
@@ -175,7 +177,8 @@ func Advice(s cluster.Status) []cluster.Remedy {
 	return s.Advice
 }
 
-// chooseCopyFirst returns advice if a rebalance may be refused because of a diverged copy.
+// chooseCopyFirst advises the operator to decide whether to keep a node's diverged copies, because
+// a rebalance that would overwrite them is refused. It returns nil if there is nothing to decide.
 func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
 	for _, b := range s.Buckets {
 		for _, c := range b.KeptChanges {
@@ -296,14 +299,14 @@ func (r *Report) rebalance(s cluster.Status) {
 	for _, b := range s.Buckets {
 		moving += b.Map.Moving
 	}
-	// Only advise a rebalance if there is no other advice to follow first, because a rebalance
-	// fails while its nodes are down.
+	// Only advise a rebalance if there is no other advice to follow first. That advice may be about
+	// nodes that are down, and a rebalance would fail until they are back.
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// The advice must name the nodes that the last rebalance should have emptied, or a new
-	// rebalance would give them vbuckets again. The nodes of a graceful failover are an exception:
-	// if they are active members now, an operator has added them back.
+	// If the last rebalance failed to take some nodes out, the advice must name them again. Otherwise
+	// the new rebalance would give them vbuckets. That doesn't apply after a graceful failover: if
+	// its nodes are active members now, an operator has added them back.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

@@ -73,8 +73,8 @@ func Extend(w http.ResponseWriter, limit time.Duration) {
 
 // FieldError is a bad field in a request.
 type FieldError struct {
-	// Field is the path in the body, or the name of a header or parameter. Value is the submitted
-	// value, or nil if Why includes it.
+	// Field is the path of a field in the body, or the name of a header or parameter. Value is the
+	// value that was submitted. It is nil if the text in Why already quotes that value.
 	Field string
 	Value any
 	Why   string

@@ -59,8 +59,9 @@ func StartReferee(ctx context.Context, nodes []Node, credentials kv.Credentials,
 	return r
 }
 
-// poll polls all nodes twice. A vbucket has two actives if one node reports it as active both
-// before and after another node does.
+// poll looks for vbuckets with two actives. It asks the nodes one after another, so if two nodes
+// both report a vbucket as active, the vbucket may just have moved in between. Therefore poll asks
+// the first node again, and only records the vbucket if it is still active there.
 func (r *Referee) poll(ctx context.Context) {
 	before := make([]map[uint16]bool, len(r.nodes))
 	for i, node := range r.nodes {

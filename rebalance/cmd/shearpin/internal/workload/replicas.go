@@ -96,8 +96,9 @@ func pairs(chains [][]string) []pair {
 // compareConcurrency is how many pairs are compared at once.
 const compareConcurrency = 32
 
-// compareAll compares all pairs once and returns those that differ. Each request has its own time
-// limit, because nodes with millions of documents need a while for all of them.
+// compareAll compares all pairs once and returns those that differ. The time limit applies to each
+// request rather than to the whole comparison, which takes a while if the nodes have millions of
+// documents.
 func compareAll(ctx context.Context, clients map[string]*kv.Client, all []pair) (differ []Mismatch, still []pair, err error) {
 	states := make(map[string]map[uint16]kv.VBucketInfo)
 	for name, client := range clients {
