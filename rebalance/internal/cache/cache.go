@@ -61,9 +61,11 @@ import (
 const Name = "caches"
 
 const (
-	// interval is the time between two checks. They only read the results of the health checks.
+	// interval is the time between two checks of the caches. A check takes the nodes' memory usage
+	// from the latest health checks, so it doesn't have to query the engines for that.
 	interval = time.Second
-	// changeTimeout is how long one engine can delay the next check.
+	// changeTimeout is the timeout for checking one cache and changing its settings. Checks run one
+	// at a time, so this also limits how long an unresponsive engine can delay the next check.
 	changeTimeout = 3 * time.Second
 )
 

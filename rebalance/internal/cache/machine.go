@@ -14,8 +14,10 @@ import (
 // tombstones must use for that age to apply.
 var tombstonePercents = [len(settings.CacheAges)]uint64{0, 6, 8, 10, 12, 16}
 
-// pinnedPerTombstone is how many bytes of pinned documents count as one byte of tombstones. Clients
-// can still read those documents, so they may use about half of the quota.
+// pinnedPerTombstone weighs pinned documents against tombstones when the purge age is chosen: this
+// many bytes of pinned documents count as one byte of tombstones. A document is pinned if it can't
+// be evicted until the prepare of its durable write has been purged. Unlike tombstones, such
+// documents are still of use to clients, so they may take about half of the quota.
 const pinnedPerTombstone = 3
 
 // Watermarks are percentages of the quota. The defaults are those of the engines.
@@ -26,9 +28,12 @@ const (
 )
 
 const (
-	// lengthenAfter is how long tombstone usage must stay low before the purge age rises by one
-	// step. A short age makes the engine purge tombstones, which lowers their usage at once. The
-	// short age must outlast that drop, so that the cache keeps working if the manager goes away.
+	// lengthenAfter is how long the tombstones' memory usage must stay low before the purge age is
+	// raised by one step.
+	//
+	// The delay is long because a short age makes the engine purge tombstones, so their usage drops
+	// at once although the load hasn't changed. If the age were raised after each such drop, and the
+	// manager then went away, the cache would be left with an age that is too long for its load.
 	lengthenAfter = 10 * time.Minute
 	// crowdedAfter is how long a node that isn't full must be crowded (its replicas don't fit into
 	// its quota) before the nodes with those replicas' actives are made to evict. It spans two
@@ -37,7 +42,9 @@ const (
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
 	reactionTime = 8 * time.Second
-	// raiseAfter is the time without a crowded replica after which watermarks rise by one step.
+	// raiseAfter is the delay before a node's lowered watermarks are raised by one step. It starts
+	// again whenever one of the node's actives has a replica on a crowded node, which is a node whose
+	// replicas don't fit into its quota.
 	raiseAfter = 30 * time.Second
 )
 
@@ -70,8 +77,9 @@ type change struct {
 	age       time.Duration
 	low, high int
 	quota     uint64
-	// restoresQuota resets the engine's quota to the stored value. The change is repeated until
-	// [machine.handleRestored] is called.
+	// restoresQuota means that the engine's quota, which was raised for a moment, should go back to
+	// the bucket's stored quota. The machine keeps asking for that until [machine.handleRestored]
+	// tells it that the reset has succeeded.
 	restoresQuota bool
 }
 
@@ -82,13 +90,16 @@ type machine map[string]*nodeState
 type nodeState struct {
 	// last is the previous change, which the health checks may not show yet.
 	last change
-	// ageNeeded and watermarksNeeded are the last times at which the current purge age and the
-	// current watermarks were still needed, and so couldn't be raised.
+	// ageNeeded is the last time at which the node needed a purge age as short as its current one.
+	// watermarksNeeded is the last time at which it needed watermarks as low as its current ones. A
+	// setting is only raised again once it hasn't been needed for a while.
 	ageNeeded, watermarksNeeded time.Time
-	// roomy is the last time at which the node wasn't crowded.
+	// roomy is the last time at which the node's replicas fitted into its quota, or more precisely,
+	// at which [facts.isCrowded] was false.
 	roomy time.Time
-	// The field relieved is when the node's producers were last made to evict, and the field items
-	// is the node's document count at that time.
+	// The field relieved is when the nodes that replicate to this node were last made to evict
+	// documents, in order to shrink this node's replicas. The field items is this node's document
+	// count at that time.
 	relieved time.Time
 	items    uint64
 	// extended is when the node's quota was last raised. isExtended is true until the quota has
@@ -140,15 +151,18 @@ func (m machine) decide(f facts) map[string]change {
 
 func (m machine) handleRestored(node string) { m[node].isExtended = false }
 
-// isCrowded reports whether a node needs its producers to evict documents. A node that is full of
-// tombstones or prepares doesn't count, because evictions wouldn't help it.
+// isCrowded reports whether a node's replicas don't fit into its quota. A node can't evict from its
+// replicas, so the nodes that have the actives must then evict for it. A node that is full of
+// tombstones or prepares doesn't count as crowded, because evictions wouldn't help it.
 func (f facts) isCrowded(memory health.Memory) bool {
 	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones() && !memory.IsFullOfPrepares()
 }
 
-// requestEviction reports whether the producers of a crowded node should evict now. It returns
-// false if the deletions from their last eviction haven't reached the crowded node. Otherwise, if a
-// replication is broken, the producers would be asked to evict again and again, until the cache is
+// requestEviction is called for a node whose replicas don't fit into its quota. It reports whether
+// the nodes that replicate to it should be made to evict documents now.
+//
+// It returns false until the deletions from the previous eviction have reached this node. Without
+// that rule, a broken replication would cause one eviction after another, until the cache was
 // empty.
 func (n *nodeState) requestEviction(now time.Time, memory health.Memory) bool {
 	mayPass := now.Sub(n.roomy) < crowdedAfter && memory.Used <= memory.Full
@@ -186,8 +200,9 @@ func (n *nodeState) nextAge(f facts, memory health.Memory) time.Duration {
 	return 0
 }
 
-// nextWatermarks returns the node's new watermarks, or zeros if they don't change. cut is the
-// percentage of the quota that the node must free to relieve other nodes, or 0.
+// nextWatermarks returns the node's new watermarks, or zeros if they don't change. The argument cut
+// is how much the node must evict from its actives, as a percentage of the quota, so that their
+// replicas fit on other nodes. It is 0 if no eviction is needed.
 func (n *nodeState) nextWatermarks(f facts, memory health.Memory, cut int) (low, high int) {
 	high = memory.Ephemeral.HighWatermark
 	switch {
@@ -202,7 +217,9 @@ func (n *nodeState) nextWatermarks(f facts, memory health.Memory, cut int) (low,
 	return low, high
 }
 
-// extendQuota returns a higher quota for a node whose replications have paused, and otherwise 0.
+// extendQuota returns a temporarily higher quota for a node that is so full that it has paused its
+// incoming replications. The extra room lets in the deletions that will free the node's memory. It
+// returns 0 if the quota shouldn't be raised now.
 func (n *nodeState) extendQuota(f facts, memory health.Memory) uint64 {
 	isPaused := f.isCrowded(memory) && memory.Used > memory.Full
 	if !isPaused || memory.Quota != f.quota || n.isExtended || f.at.Sub(n.extended) < reactionTime {

@@ -22,8 +22,8 @@ type CommandedAutoFailover struct {
 	Instead cluster.AutoFailoverSettings `json:"instead,omitzero"`
 }
 
-// KeepAutoFailover returns a handle for the stored document that holds the settings set
-// by a command.
+// KeepAutoFailover returns a handle for the stored settings of automatic failover. These are the
+// settings that an operator has made with a command, as opposed to those in the configuration.
 func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 	return Keep[CommandedAutoFailover](s, "auto_failover")
 }
@@ -33,22 +33,26 @@ func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 //
 // # After a restore
 //
-// If the store is an older copy, the field Leaving is dropped, because it would make the manager
-// move data off nodes that are wanted again. The other fields are kept. No automatic step begins
-// while a bucket is held, and each step is planned from the current map:
+// If the store is replaced with an older copy, the field Leaving is dropped, because it would make
+// the manager move data off nodes that are wanted again.
 //
-//   - Rebuild only fills empty slots, and RebuildCancelled leaves them to an operator.
-//   - Returns are the only record that a bucket waits for a node. A return saves diverged changes
-//     before it deletes them, so at worst it brings back a node that an operator has since kept
-//     out. An adoption ends the return of a node that is back already. A node that was failed over
-//     later has to be added back by an operator.
+// The other fields are kept, although they may be outdated. That is safe for two general reasons.
+// No automatic step begins while a bucket is held, which it is if its nodes have a newer map than
+// the store. And each step is planned from the current map. For the individual fields:
+//
+//   - Rebuild only fills empty replica slots, and RebuildCancelled leaves them to an operator.
+//   - Returns are the only record that a failover has skipped a bucket, which now waits for the
+//     node to come back. Before a node is added back, its diverged changes are saved. So at worst,
+//     an outdated entry brings back a node that an operator has since kept out. If the node is back
+//     already, its entry is removed when the manager adopts the nodes' newer map. A node that was
+//     failed over after the copy was made has to be added back by an operator.
 //   - Failbacks only swap an active with a replica that is in sync.
 //   - Stops and MembersChanged only make the manager wait, for a limited time after their
 //     timestamps.
 //   - Count, Past and Crashes limit or delay automatic steps. They lack the later failures, and
 //     Count may have been reset since.
-//   - Incidents lack the later ones. They only show which failovers were automatic, so that the
-//     manager completes those, with the usual checks.
+//   - Incidents lacks the later incidents. The manager only uses the list to tell which failovers
+//     were automatic, so that it can complete those, with the usual checks.
 type Healing struct {
 	// Count is how many nodes were failed over since the last reset.
 	Count int `json:"count,omitempty"`
@@ -66,10 +70,12 @@ type Healing struct {
 	// crash. Crashes lists the crashes of those engines during the last day.
 	Failbacks []Failback     `json:"failbacks,omitempty"`
 	Crashes   []pastFailover `json:"crashes,omitempty"`
-	// Stops lists the engines that were stopped cleanly, and are not back yet.
+	// Stops lists the engines that are being shut down on purpose, or have been, and are not back
+	// yet.
 	Stops []CleanStop `json:"stops,omitempty"`
-	// MembersChanged is when the members last changed while a node was waiting for permission to
-	// shut down.
+	// MembersChanged is when the members last changed while a node was waiting for permission to shut
+	// down. Such a change suggests that machines are being replaced, so the permission is delayed.
+	// The time is stored so that a new leader delays it too.
 	MembersChanged time.Time `json:"members_changed,omitzero"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`

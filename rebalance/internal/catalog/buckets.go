@@ -61,7 +61,9 @@ func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64,
 	return nil
 }
 
-// UpdateClaimed edits a bucket's document unless another epoch has claimed the bucket.
+// UpdateClaimed edits a bucket's document on behalf of the operation, such as a rebalance, that has
+// claimed the bucket with the given epoch. The epoch is a fencing token: if another operation has
+// claimed the bucket since, UpdateClaimed fails with a *[store.StaleEpochError].
 func (b *Buckets) UpdateClaimed(
 	ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error,
 ) (store.BucketDoc, error) {

@@ -23,7 +23,8 @@ const (
 	clusterSchema = 1
 )
 
-// ClusterDocument is only changed by [Members.Change].
+// ClusterDocument is the stored record of the cluster as a whole. It is only changed by
+// [Members.Change].
 //
 // Older releases drop the fields that they don't know. Release 0.6 added healing.leaving and a
 // pending return's known; 0.7 added restoring.folder, former_engines and old_streams; 0.8 added
@@ -44,9 +45,10 @@ const (
 //
 // The other fields are kept. [Healing] has a list of its own, and Schema doesn't change.
 //
-//   - Members may have been failed over or added back since, which an adoption finds out from the
-//     nodes. It refuses a map with an unknown address. A member whose address has changed doesn't
-//     answer, so a restored bucket stays held until an operator corrects the address.
+//   - Members may have been failed over or added back since. The manager finds that out when it
+//     adopts the nodes' newer map, but it refuses a map with an unknown address. A member whose
+//     address has changed doesn't answer. A restored bucket then stays held, which means that the
+//     manager doesn't change it, until an operator corrects the address.
 //   - Configured is as old as Members, so later changes of the configuration are applied again.
 //   - Moved only gives the maps another revision.
 //   - FormerEngines may have an address that is in use again. But an engine is only demoted in a
@@ -59,7 +61,8 @@ const (
 //   - Backups only makes the last backups look older than they are.
 //   - RollingRestart and Replacement may have ended. No machine then gets permission to reboot, and
 //     the status says why, until an operator finishes them again. They are kept because they may
-//     also be true: a lost manager's store is restored in the middle of its replacement.
+//     also still be under way: when a lost manager's machine is replaced, its store is restored in
+//     the middle of that replacement.
 type ClusterDocument struct {
 	Schema  int              `json:"schema"`
 	Members []cluster.Member `json:"members"`
@@ -69,15 +72,17 @@ type ClusterDocument struct {
 	Configured []cluster.Node `json:"configured,omitempty"`
 	// Moved lists the members whose new addresses or groups have not been published yet.
 	Moved []string `json:"moved,omitempty"`
-	// Discarded tracks how much is used up of an operator's permission to delete a member's
-	// diverged copies. It lists the buckets in which those copies have been deleted, for as long as
-	// the permission still applies to other buckets.
+	// Discarded lists, for each member, the buckets in which the member's diverged copies have been
+	// deleted with an operator's permission. The permission can only be used once in each bucket, so
+	// it no longer applies to these buckets. A member's entries are removed once the permission has
+	// ended for all buckets.
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents lists the agents that have not been notified yet that their node no longer uses
 	// them.
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
 	// FormerEngines lists the engines at the nodes' old addresses, which may still serve clients.
-	// OldStreams lists, by bucket, the streams that may still confirm writes to those engines.
+	// OldStreams lists, by bucket, the replication streams that may still run from those engines.
+	// Over such a stream, a replica could still acknowledge an old engine's writes.
 	FormerEngines []FormerEngine        `json:"former_engines,omitempty"`
 	OldStreams    map[string]OldStreams `json:"old_streams,omitempty"`
 	// Throttle is nil unless a command has set one.
@@ -111,7 +116,8 @@ func (d *ClusterDocument) AfterRestore() {
 	}
 }
 
-// discarded is a bucket on one member.
+// discarded is an entry of [ClusterDocument].Discarded. It names a member, and a bucket in which
+// the permission to delete that member's diverged copies has been used up.
 type discarded struct {
 	Bucket string `json:"bucket"`
 	Node   string `json:"node"`
@@ -234,9 +240,11 @@ func (d *ClusterDocument) RecentlyDeleted(now time.Time) []cluster.DeletedDocume
 	return slices.DeleteFunc(slices.Clone(d.Deleted), func(s cluster.DeletedDocuments) bool { return now.Sub(s.At) > savedRetention })
 }
 
-// RecordDeleted records where the keys of deleted documents were saved. The argument holders lists
-// the other nodes that had those documents' vbuckets. The record also lists any whole copies that
-// were recently saved from those nodes, since they may still contain the documents.
+// RecordDeleted records the file in which the keys of some deleted documents were saved.
+//
+// The deleted documents may survive in a saved copy of their vbucket. So RecordDeleted also records
+// the whole copies of that bucket that were recently saved from the nodes in the argument holders.
+// These are the other nodes that had the documents' vbuckets.
 func (ms *Members) RecordDeleted(ctx context.Context, holders []string, deleted cluster.DeletedDocuments) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		deleted.Copies = slices.DeleteFunc(doc.RecentlySaved(deleted.At), func(s cluster.SavedChanges) bool {

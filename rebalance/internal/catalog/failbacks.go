@@ -24,8 +24,9 @@ func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	}
 }
 
-// AddFailback records a failback for the demoted actives, except for vbuckets that an earlier
-// pending failback will already move back to some node.
+// AddFailback records that the vbuckets in the argument demoted should be moved back to the node
+// that had their actives. It leaves out any vbucket that is already in a pending failback, even if
+// that failback is for another node.
 func (h *Healing) AddFailback(demoted Failback) {
 	for _, earlier := range h.Failbacks {
 		if earlier.Bucket == demoted.Bucket {

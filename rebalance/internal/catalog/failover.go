@@ -12,14 +12,16 @@ const AutomaticOrigin = "automatic failover"
 type FailoverKind string
 
 const (
-	// RequestedFailover fails its nodes over in all buckets. The nodes aren't added back
-	// automatically.
+	// RequestedFailover is a failover that an operator has asked for. It takes its nodes out of all
+	// buckets, and they aren't added back automatically.
 	RequestedFailover FailoverKind = "requested"
-	// AutomaticFailover skips the buckets that wait for its nodes.
+	// AutomaticFailover is a failover that the manager has started by itself. It skips any bucket
+	// that can't be failed over safely. Such a bucket keeps its map, and waits for the nodes to come
+	// back.
 	AutomaticFailover FailoverKind = "automatic"
-	// PartialFailover comes from Reconcile. Like an automatic failover, it skips the buckets that
-	// have to wait for its nodes. A manager of release 0.9 resumes it as if it were a
-	// RequestedFailover, and refuses it if that would lose data.
+	// PartialFailover is a failover that Reconcile has started. Like an automatic failover, it skips
+	// any bucket that can't be failed over safely. A manager of release 0.9 doesn't know this kind.
+	// It resumes such a failover as a RequestedFailover, and refuses it if that would lose data.
 	PartialFailover FailoverKind = "partial"
 )
 
@@ -39,6 +41,6 @@ func (f Failover) IsAutomatic() bool {
 	return f.Kind == AutomaticFailover || (f.Kind == "" && f.Who == AutomaticOrigin)
 }
 
-// SkipsWaitingBuckets reports whether the failover leaves alone the buckets that wait for its
-// nodes.
+// SkipsWaitingBuckets reports whether the failover skips the buckets that can't be failed over
+// safely. Such buckets keep their maps, and wait for the failed-over nodes to come back.
 func (f Failover) SkipsWaitingBuckets() bool { return f.IsAutomatic() || f.Kind == PartialFailover }

@@ -26,9 +26,10 @@ type FormerEngine struct {
 	SystemPort int    `json:"system_port,omitempty"`
 }
 
-// OldStreams describes a bucket's streams that may still be fed by an engine at a node's old
-// address. Producers lists the nodes that have left such an engine behind. Consumers lists the
-// nodes that have not ended their streams from those engines yet.
+// OldStreams describes a bucket's replication streams whose source may be an outdated engine: one
+// that still runs at an address that its node has moved away from. Producers lists the nodes that
+// have moved. Consumers lists the nodes that have yet to close their streams from those old
+// engines.
 type OldStreams struct {
 	Producers []string `json:"producers"`
 	Consumers []string `json:"consumers"`

@@ -39,7 +39,8 @@ func (l Leaving) From(bucket string, servers []string) []string {
 	return l.Emptying()
 }
 
-// SetLeaving replaces the record, and cancels the automatic return of its nodes.
+// SetLeaving stores next as the [Leaving] record, in place of any earlier one. The nodes in next
+// are being taken out, so it also cancels any plan to add them back automatically.
 func (ms *Members) SetLeaving(ctx context.Context, next Leaving) error {
 	if len(next.Nodes) == 0 {
 		return ms.EndLeaving(ctx, ms.Latest().Healing.Leaving.Rebalance)
@@ -53,7 +54,8 @@ func (ms *Members) SetLeaving(ctx context.Context, next Leaving) error {
 	})
 }
 
-// EndLeaving deletes the record, unless it belongs to another rebalance.
+// EndLeaving deletes the stored [Leaving] record if that record belongs to the rebalance with the
+// given ID.
 func (ms *Members) EndLeaving(ctx context.Context, rebalance string) error {
 	if ms.Latest().Healing.Leaving.Rebalance == "" {
 		return nil

@@ -35,8 +35,10 @@ type Members struct {
 
 	mu   sync.RWMutex
 	list []cluster.Member
-	// The field tried has nodes that must be reachable before a change is stored: prospective
-	// members, and members with new settings under a temporary name.
+	// The field tried lists the nodes that [Members.Try] has made reachable for a while, so that the
+	// manager can contact them before it stores a change. Each is either a node that is about to be
+	// added, or a member with new settings. Such a member is listed under a temporary name, because
+	// its real name still refers to its old settings.
 	tried map[string]triedNode
 	// latest is the latest document seen, and revision its revision.
 	latest   *ClusterDocument
@@ -75,7 +77,8 @@ func (ms *Members) Check(node cluster.Node) error {
 	return ms.checkEndpoint(node)
 }
 
-// checkAgent refuses a node without an agent if another manager may take over the store.
+// checkAgent returns an error if a node has no agent although the store can be shared by several
+// managers. Only an agent can keep a manager that has been replaced from changing the node.
 func (ms *Members) checkAgent(node cluster.Node) error {
 	if _, leased := ms.store.(store.Leased); leased && node.Agent == "" {
 		return settings.NoAgent(node.Name)
@@ -203,7 +206,8 @@ func (ms *Members) AgentOf(name string) (addr string, ok bool) {
 	return node.Agent, node.Agent != ""
 }
 
-// OwnName returns a node's real name, even if it is being tried under a temporary one.
+// OwnName returns a node's real name. That differs from the argument if the argument is a temporary
+// name that was given to [Members.Try].
 func (ms *Members) OwnName(name string) string {
 	_, own, _ := ms.find(name)
 	return own
@@ -259,7 +263,8 @@ func (ms *Members) Try(node cluster.Node, own string) (done func()) {
 	}
 }
 
-// find returns a member, or a node that is being tried.
+// find returns the member with the given name, or else the node that [Members.Try] has temporarily
+// added under that name. The result own is the node's real name.
 func (ms *Members) find(name string) (node cluster.Node, own string, ok bool) {
 	if node, ok = ms.Get(name); ok {
 		return node, name, true
@@ -270,7 +275,7 @@ func (ms *Members) find(name string) (node cluster.Node, own string, ok bool) {
 	return tried.Node, tried.own, ok
 }
 
-// Endpoint returns the endpoint of a member, or of a node that is being tried.
+// Endpoint returns the endpoint of a member, or of a node that [Members.Try] has added temporarily.
 func (ms *Members) Endpoint(name string) (kv.Endpoint, bool) {
 	node, _, ok := ms.find(name)
 	if !ok {
@@ -340,8 +345,10 @@ func (ms *Members) MayDiscard(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := ms.Member(name); return m.DiscardDiverged })
 }
 
-// EndDiscard withdraws the permission to delete diverged copies, for the buckets that a rebalance
-// has completed. others lists the remaining buckets.
+// EndDiscard withdraws the permission to delete the given nodes' diverged copies in some buckets,
+// once a rebalance has completed those buckets. The argument buckets lists them, and the argument
+// others lists the rest of the cluster's buckets. When no bucket is left to which a node's
+// permission applies, the permission is removed altogether.
 func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {

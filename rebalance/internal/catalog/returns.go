@@ -20,10 +20,11 @@ type PendingReturn struct {
 	Earlier int `json:"earlier,omitempty"`
 	// Planned means that the failover was part of a handover.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets that the node doesn't have to rejoin, because it wasn't serving
-	// them, wasn't failed over in them, or has already rejoined them. Every release that adds nodes
-	// back automatically preserves this list, and doesn't discard the node's copies of these
-	// buckets.
+	// Without lists the buckets that the node doesn't have to rejoin, because it wasn't serving them,
+	// wasn't failed over in them, or has already rejoined them.
+	//
+	// The list is safe under older managers too. Every release that can add nodes back automatically
+	// preserves it, and doesn't discard the node's copies of these buckets.
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`
@@ -31,9 +32,9 @@ type PendingReturn struct {
 	// having the rebuild stopped so that it can be added back. That is the case if the rebuild has
 	// already been stopped for this node once, or if the node no longer has its data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
-	// Known has the timestamps of the data losses and saved changes that were already on record
-	// before the failover. The timestamps only identify those records: see
-	// [PendingReturn.Precedes].
+	// Known lists the data losses and the sets of saved changes that were already on record before
+	// the failover, so that they can be distinguished from later ones. Each is identified by its
+	// timestamp. The timestamps are only compared for equality: see [PendingReturn.Precedes].
 	Known []time.Time `json:"known,omitempty"`
 }
 
@@ -70,10 +71,13 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
-// AwaitedBy returns the nodes in failedOver that the bucket is waiting for. The failover of these
-// nodes has skipped the bucket, so they still serve it whenever they are up. The result also
-// includes a node whose copies were proved gone, until that node has left the bucket. Such a node
-// can safely keep serving, because it has no outdated copy.
+// AwaitedBy returns the nodes in failedOver that the bucket still depends on, and is waiting for.
+// There are two cases:
+//
+//   - The node's failover has skipped this bucket. The node therefore still serves the bucket
+//     whenever it is up.
+//   - The node's copies of the bucket are proved to be gone, but the node hasn't left the bucket
+//     yet. Such a node can safely keep serving, because it has no outdated copy.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)
@@ -111,9 +115,12 @@ func (h *Healing) EndReturn(node string) {
 	}
 }
 
-// CancelReturn ends a node's pending return after an operator's command. But if one of the buckets
-// is waiting for the node, the pending return is kept, because it is the only record that the
-// bucket is waiting.
+// CancelReturn is called after an operator's command about a node. It ends the node's pending
+// return, so that the node is no longer added back automatically.
+//
+// There is one exception. The node's failover may have skipped one of the given buckets, which is
+// now waiting for the node to come back. The pending return is the only record of that, so it is
+// kept.
 func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) {
 	waits := func(doc store.BucketDoc) bool { return d.Healing.AwaitedBy(doc, []string{node}) != nil }
 	if i := d.index(node); i < 0 || d.Members[i].Membership == cluster.Active || !slices.ContainsFunc(buckets, waits) {

@@ -46,7 +46,8 @@ import (
 // so read the key after each change.
 type SettlingStore interface {
 	store.Store
-	// Settle settles all writes with an unknown outcome.
+	// Settle makes sure that the writes that have failed with an unknown outcome have no effect, now
+	// or later. It undoes those that the store has applied.
 	Settle(ctx context.Context) error
 	// KeepSettling calls Settle whenever that is needed, until ctx ends.
 	KeepSettling(ctx context.Context)
@@ -96,11 +97,13 @@ type leasedSettlingStore struct {
 type settlingStore struct {
 	guardedStore
 	wake chan struct{}
-	// The field undone counts the settled writes. If the count changes during a read, the read may
-	// have seen a write that has since been undone, so the read is repeated.
+	// The field undone counts how often a failed write has been settled, which means undone or kept
+	// from taking effect. If the count changes during a read, the read may have seen a value that has
+	// since been undone, so the read is repeated.
 	undone atomic.Uint64
 
-	// locks has the keys that are being written or settled.
+	// locks has a lock for each key. It is held while the key is written, and while a failed write to
+	// the key is being undone.
 	locks enginecmd.KeyedLock
 
 	mu sync.Mutex
@@ -112,13 +115,15 @@ type settlingStore struct {
 // has a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values has the values that the writes have tried to store. Any of them may still replace the
-	// entry that is in the field before. The list is empty once the writes are settled.
+	// values has the values that the failed or running writes have tried to store. The store may
+	// still apply any of these writes, in place of the entry in the field before. The list is emptied
+	// once it is certain that they have no effect.
 	values [][]byte
-	// restored is the revision that settling has given to the old value.
+	// restored is the key's revision after its old value was written again in order to undo a failed
+	// write. It is 0 if that hasn't happened.
 	restored uint64
-	// flushed is when the store was found to have processed the writes, or zero if that hasn't
-	// happened yet.
+	// flushed is when the store answered a request that was sent after the failed writes, which shows
+	// that it has processed those writes. It is zero until then.
 	flushed time.Time
 }
 
@@ -128,8 +133,9 @@ func (a attempt) hasWritten(e store.Entry) bool {
 
 func isSameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// isRefusal reports whether a failed write needs no settling. After a FileError, both the file
-// store and the etcd store have either written nothing, or accept no more writes.
+// isRefusal reports whether the error of a failed write shows that there is nothing to undo. That
+// includes a FileError: after such an error, both the file store and the etcd store have either
+// written nothing, or accept no more writes.
 func isRefusal(err error) bool {
 	return isMismatch(err) || errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrClosed) || errors.As(err, new(*store.FileError))
 }
@@ -319,7 +325,8 @@ func (s *settlingStore) Settle(ctx context.Context) error {
 	return nil
 }
 
-// settleKey settles the failed writes to a key, whose lock the caller holds.
+// settleKey makes sure that the failed writes to a key have no effect, usually by writing the key's
+// old value again. The caller must hold the key's lock.
 func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 	a := s.failure(key)
 	if len(a.values) == 0 {
@@ -365,7 +372,9 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 	}
 }
 
-// finish records that writes are settled. restored is the old value's new revision, if it has one.
+// finish records that the failed writes in a can no longer have any effect. If the key's old value
+// was written again to undo them, the argument restored is the revision of that write. Otherwise it
+// is 0.
 func (s *settlingStore) finish(a attempt, restored uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

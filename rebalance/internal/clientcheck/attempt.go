@@ -27,8 +27,10 @@ const attemptTimeout = 10 * time.Second
 // maxAnswer limits how much of the management port's answer is read.
 const maxAnswer = 16 << 10
 
-// try makes an attempt on a port. It recovers from a panic in the embedding program's TLS
-// settings, because repeated crashes of this process would restart failovers and rebalances too.
+// try makes one attempt to connect to a port. The TLS settings may have callbacks from the
+// embedding program, so try recovers from a panic. If this process crashed repeatedly, its
+// supervisor would give up, and the processes that run failovers and rebalances would be restarted
+// with it.
 func (o *Options) try(ctx context.Context, port Port) (r result) {
 	if crash := task.Guard(o.Log, func() error { r = o.connect(ctx, port); return nil }); crash != nil {
 		return result{isInconclusive: true, reason: printable.Line(crash.Error())}

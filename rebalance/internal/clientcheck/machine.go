@@ -23,11 +23,13 @@ import (
 const (
 	// interval is the usual time between two attempts on one port.
 	interval = 30 * time.Second
-	// shortInterval is the time between attempts on a port that has a problem, so that the status
-	// soon shows when the problem is cured. It also applies to a failing port that hasn't worked
-	// since this manager began to lead, so that a new leader soon reports a problem that its
-	// predecessor knew. The same goes for a node that has just come up, so that a rolling restart
-	// that locks clients out stops before the next node.
+	// shortInterval replaces the usual interval after a failed attempt, in three cases:
+	//
+	//   - The port has a problem already. The status then soon shows when the problem is cured.
+	//   - The port hasn't worked since this manager began to lead. A new leader then soon reports a
+	//     problem that its predecessor knew.
+	//   - The port hasn't worked since its node came up. If a rolling restart locks clients out, the
+	//     problem is then reported in time to stop it before the next node.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts must fail in a row before the port has a problem.
 	maxFailures = 3
@@ -180,7 +182,8 @@ func comparePorts(a, b Port) int {
 	return slices.Compare(key(a), key(b))
 }
 
-// describe leaves out an engine's address, so that the same finding on several nodes can be printed
+// describe returns a phrase that names the port in a message. For an engine's port it leaves out
+// the address, so that nodes with the same problem get the same text, which can then be printed
 // once.
 func (p Port) describe() string {
 	if p.IsManagement {

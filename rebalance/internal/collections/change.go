@@ -79,8 +79,9 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	answered, r.unread = b.Read(ctx, record)
 	hasNoAnswers := len(answered) == 0 && r.unread != nil
 	if hasNoAnswers && record.UID == 0 {
-		// An empty record proves nothing: an adopted bucket may have collections that only its
-		// nodes know.
+		// No node has answered, and the store has no collections on record. That doesn't prove that the
+		// bucket has none: if the bucket was adopted from running nodes, only those nodes may know its
+		// collections.
 		return nil, r.unread
 	}
 	for _, n := range answered {
@@ -104,8 +105,9 @@ func Current(ctx context.Context, b Bucket) (Manifest, error) {
 	return p.record.Manifest, err
 }
 
-// Settle merges the servers' direct writes into the store, and sends the result to the nodes. If
-// the store is up to date but some node isn't, the error wraps [ErrIncomplete].
+// Settle brings the store and the nodes into agreement. It first merges into the store any changes
+// that other programs have made directly on the servers, and then sends the resulting manifest to
+// the nodes. If the store is up to date but some node isn't, the error wraps [ErrIncomplete].
 func Settle(ctx context.Context, b Bucket) error {
 	_, err := settle(ctx, b, nil)
 	return err
@@ -149,16 +151,19 @@ func (r *round) save(ctx context.Context, next Record) error {
 	return nil
 }
 
-// send makes the writes, and records which servers have the manifest. During a conflict, it only
-// makes the writes of [facts.writesAfterRestart].
+// send sends the manifest to the nodes in writes, and records which servers have it now. While the
+// record has a [Conflict], the manifest must not be sent, so send only makes the writes of
+// [facts.writesAfterRestart].
 //
-// The manifest is sent to the first node before all others. Programs that write manifests directly
-// to the engines begin at that node too. So if two writers race, the loser is refused at the first
-// node, before it has changed any node.
+// The first node gets the manifest before all others. Programs that write manifests directly to the
+// engines begin at that node too. So if two writers race, the loser is refused at the first node,
+// before it has changed any node.
 //
-// The result rejected means that send has stopped after the first node. It stops if another writer
-// has changed that node's manifest. If the argument tentative is set, which means that the change
-// can still be undone, send also stops if that node refuses the manifest.
+// The result rejected means that send has given up after the first node. That happens in two cases:
+//
+//   - Another writer has changed that node's manifest.
+//   - That node refuses the manifest, and the argument tentative is set, which means that the
+//     change can still be undone.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
 		r.bucket.Write(ctx, r.writesAfterRestart()) // the next round repeats any write that fails
@@ -251,9 +256,9 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 	return 0, ErrOvertaken
 }
 
-// commit stores a plan's record, and makes the plan's writes. If the change has to be undone,
-// because a node has refused it or another writer was faster, commit returns the plan as the result
-// undone.
+// commit stores a plan's record, and sends the plan's manifest to the nodes. The result undone is
+// normally nil. If a node has refused the change, or another writer was faster, the change may have
+// to be taken back. commit then returns the plan in that result, so that the caller can undo it.
 func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	if err := r.save(ctx, p.record); err != nil {
 		return nil, err

@@ -53,10 +53,12 @@ func (c *Conflict) Error() string {
 // HasDroppedScope reports whether the conflict is between a dropped scope and a collection in it.
 func (c *Conflict) HasDroppedScope() bool { return c[0].IsScope() && !c[1].IsScope() }
 
-// CanKeep reports whether the entry at index i can stay, if the conflict is resolved by dropping
-// the other entry. It can't stay if both entries have the same ID and a server has had the other
-// entry, because that server must never get the ID again. Nor can it stay if it, or its scope, has
-// already been dropped.
+// CanKeep reports whether an operator can resolve the conflict by keeping the scope or collection
+// c[i], and dropping the other one. That is impossible in two cases:
+//
+//   - c[i], or its scope, has already been dropped.
+//   - Both have the same ID, and some server has had the other one. That server must never get the
+//     ID again, so it could not be given c[i].
 func (c *Conflict) CanKeep(i int) bool {
 	own, other := c[i], c[1-i]
 	if own.Dropped || c.HasDroppedScope() {
@@ -67,11 +69,13 @@ func (c *Conflict) CanKeep(i int) bool {
 	return hasDifferentID || isOtherOnlyStored
 }
 
-// LostWithout returns a scope or collection whose documents would be lost if some servers took over
-// the actives of others. The argument leaving lists the servers that give up their actives, and the
-// argument staying lists those that take over. When a copy becomes active, it drops the collections
-// that its node's manifest lacks. So an entry is at risk if a leaving server has it and a staying
-// server doesn't. The record only lists such entries during a conflict.
+// LostWithout returns a scope or collection whose documents would be lost if the servers in the
+// argument staying took over the actives of the servers in the argument leaving.
+//
+// When a copy becomes active, it drops the collections that its node's manifest lacks. So a scope
+// or collection is at risk if a leaving server has it and a staying server doesn't. The record only
+// lists such differences while a [Conflict] keeps the servers from getting the same manifest. At
+// other times LostWithout finds nothing.
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
@@ -152,9 +156,9 @@ func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conf
 	return nil
 }
 
-// predecessors returns the dropped entries whose IDs m uses for other entries. Each result lists
-// the servers that have had the dropped entry. These servers must not be sent m, because they would
-// get the ID under a second name.
+// predecessors finds the IDs that m reuses. It returns each dropped scope or collection whose ID
+// has another name in m, together with the servers that once had it. These servers must not be sent
+// m, because a server must never get one ID under two names.
 func (f facts) predecessors(m Manifest) (versions []Version) {
 	known := Manifest{Entries: map[Key]Settings{}}
 	for _, its := range f.manifests() {
@@ -163,8 +167,9 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for k := range f.record.changed {
 		known.Entries[k] = Settings{}
 	}
-	// A server that the record lists as having had the entry counts even after its failover,
-	// because its replicas on other nodes may still have the entry.
+	// The servers that the record lists for an entry are included in the result even if they have
+	// been failed over since, because the replicas of their vbuckets on other nodes may still have
+	// that entry.
 	recorded := map[Key][]string{}
 	for _, v := range f.record.unshared {
 		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
@@ -178,7 +183,9 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		// A server that has the ID under its new name can't have had k, although the store had it.
+		// The loop above assumes that a server had k if it has received the manifest that dropped k.
+		// That is wrong for a server that has k's ID under the name in m: such a server can't have had
+		// k, even though the store had it.
 		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)
@@ -188,8 +195,10 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	return versions
 }
 
-// unshared returns the new value of the field [Record.unshared] during a conflict. It lists the
-// entries of m that the store or some server lacks, followed by the result of [facts.predecessors].
+// unshared returns the scopes and collections that the record has to remember while a [Conflict]
+// keeps the manifest m from being stored and sent. The result is the new value of
+// [Record.unshared]. It lists the entries of m that the store or some server lacks, followed by the
+// dropped entries whose IDs m reuses: see [facts.predecessors].
 func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []Version) {
 	for _, k := range m.Keys() {
 		nodes := f.holders(k)
@@ -203,12 +212,14 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 	return append(versions, f.predecessors(m)...)
 }
 
-// stillExists reports whether v, an entry of the field [Record.unshared], still exists: it has been
-// dropped neither on request nor by a direct write. Usually some server must still have the entry.
+// stillExists reports whether a scope or collection from [Record.unshared] still exists. It doesn't
+// if a caller has asked us to drop it, or if another program has dropped it directly on the
+// servers. So v usually only counts as existing if some server still has it.
 //
-// But if the record has a dropped entry with the same ID, v counts as existing even if no server
-// shows it. The reason is that we only read one copy on each server. After a failover, that copy
-// may have the dropped entry, while the server's other copies have v.
+// The exception is that the record also lists a dropped entry with the same ID as v. Then v counts
+// as existing even if no server shows it, because we only read the manifest of one vbucket on each
+// server. After a failover, that vbucket may have the dropped entry, while the server's other
+// vbuckets have v.
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
 	hasHolder := len(f.holders(v.Key)) > 0
@@ -235,8 +246,9 @@ func (f facts) holders(k Key) (nodes []string) {
 	return nodes
 }
 
-// holds reports whether the node's copies have an entry. If a copy has been read, its manifest
-// decides, because the copies may have refused the node's manifest.
+// holds reports whether the node's vbuckets have the scope or collection k. If the manifest of one
+// of those vbuckets has been read, holds looks there instead of in the node's own manifest, because
+// the vbuckets may have refused the node's manifest.
 func (n Node) holds(k Key) bool { return cmp.Or(n.Copy, &n.Manifest).has(k) }
 
 // wasOn reports whether the record shows that a server had an entry when it last answered.
@@ -249,11 +261,12 @@ func (r Record) wasOn(server string, k Key) bool {
 	return r.has(k) && hasTakenCreation
 }
 
-// clashesWith reports whether m has an entry whose ID belongs to another entry in the stored
-// manifest. Entries that the store is known to have dropped don't count. If there is such a clash,
-// m can't simply be an earlier stored manifest, however low its uid is. Instead, m belongs to
-// copies that have refused the later stored manifests, because accepting them would have meant
-// renaming that ID.
+// clashesWith reports whether some ID has one name in m, and another name in the stored manifest.
+// It ignores the entries of m that the store is known to have dropped.
+//
+// Such a clash shows that m isn't simply an earlier version of the stored manifest, even if its uid
+// is lower. Instead, m comes from vbuckets that have refused the later stored manifests, because an
+// engine can't rename an ID.
 func (r Record) clashesWith(m Manifest) bool {
 	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return !r.hasChanged(k) })
 }

@@ -28,9 +28,10 @@ func (n Node) has(k Key) bool {
 	return slices.ContainsFunc(n.manifests(), func(m Manifest) bool { return m.has(k) })
 }
 
-// isBehindItsCopy reports whether the node's manifest has a lower uid than the manifest of its
-// copy. That means that the engine has forgotten its manifest in a restart. If the engine has been
-// sent an older manifest since, its copies have ignored it.
+// isBehindItsCopy reports whether the engine's manifest has a lower uid than n.Copy, the manifest
+// of one of its active vbuckets. That means that the engine has forgotten its manifest in a
+// restart, whereas the vbucket has kept its own on disk. The engine may have been sent an older
+// manifest since, but its vbuckets have then ignored that.
 func (n Node) isBehindItsCopy() bool { return n.Copy != nil && n.Copy.UID > n.Manifest.UID }
 
 // facts are the input of a decision: the stored record, and what the nodes have answered.
@@ -51,7 +52,8 @@ type plan struct {
 	// creates means that the edit has added an entry, and modifies means that it has changed an
 	// entry's settings. Neither is set if the edit only drops entries.
 	creates, modifies bool
-	// writes is empty while the record has a conflict.
+	// writes sends the record's manifest to the nodes that lack it. It is empty while the record has
+	// a [Conflict], because the manifest must not be sent then.
 	writes []Write
 }
 
@@ -60,23 +62,24 @@ type Write struct {
 	Node string
 	// Has is the uid of the manifest that the node had when it was read.
 	Has uint64
-	// The field First, if set, is a manifest that is sent before the field Manifest. It is needed
-	// if the engine would refuse Manifest as the successor of the engine's present manifest, for
-	// example because the two have different names for an ID. First replaces the present manifest.
-	// None of the node's active copies follows that present manifest.
+	// The field First, if set, is an intermediate manifest that is sent before the field Manifest. It
+	// is needed if the engine would refuse to go straight from its present manifest to the new one,
+	// for example because the two have different names for an ID. Replacing the present manifest is
+	// safe, because none of the node's active vbuckets uses it.
 	First    *Manifest
 	Manifest Manifest
 }
 
-// maxForeignUID limits the uid of a manifest that a joining node has left over from another bucket.
-// To replace such a manifest, we have to raise our own uid above that manifest's uid, and we only
-// do so up to this limit. The reason is that new IDs are derived from our uid, and have only 32
-// bits.
+// maxForeignUID is the highest uid of a leftover manifest that we are willing to replace. A joining
+// node may still have the manifest of another bucket. An engine only accepts a higher uid, so to
+// replace that manifest we have to raise our own uid above it. But the IDs of new collections are
+// derived from our uid, and have only 32 bits, so a very high uid would leave too few IDs.
 const maxForeignUID = math.MaxUint32 / 2
 
-// decide merges the servers' direct writes into the record, and applies the argument edit unless it
-// is nil. It then plans the writes that give the resulting manifest to all nodes. If that manifest
-// has a conflict, the plan records the conflict, and has no writes.
+// decide plans the next manifest. It starts from the stored manifest, merges in the changes that
+// other programs have made directly on the servers, and applies the argument edit unless that is
+// nil. It then plans the writes that give the result to all nodes. If the result has a [Conflict],
+// the plan records the conflict, and has no writes.
 func decide(f facts, edit Edit) (plan, error) {
 	merged := f.merged()
 	next := Manifest{max(f.nextUID(), merged.nextUID()), maps.Clone(merged.Entries)}
@@ -111,8 +114,9 @@ func decide(f facts, edit Edit) (plan, error) {
 	for _, n := range f.joining {
 		isReplaceable := n.Manifest.UID <= maxForeignUID
 		if isReplaceable && n.isForeign(next) {
-			// One uid stays free in between, for the default manifest that clears the node: see
-			// [facts.writes].
+			// The node will get two manifests: first the default manifest, which clears its leftover
+			// entries, and then ours. Each needs a higher uid than the one before, so our uid must exceed
+			// the node's by two. See [facts.writes].
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
@@ -123,9 +127,10 @@ func decide(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// maxMissed is how many changed entries the record may list for servers that have missed the
-// changes. Beyond that number, creations are refused, which limits the size of the record. The
-// number is large enough for one restore of the largest manifest.
+// maxMissed limits the size of the record. The record lists each changed scope or collection until
+// all servers have received the change, so the list grows while a server is down. If it has more
+// than maxMissed entries, no more scopes or collections can be created. The number is large enough
+// to restore a backup with the largest possible manifest once.
 const maxMissed = 2*maxEntries + 100
 
 // decideChange is [decide] for a caller's request. While the servers can't agree on a manifest, it
@@ -170,8 +175,9 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		}
 		return nil
 	})
-	// Nobody has asked to drop the withdrawn entries, so the record must not list them as dropped.
-	// If a silent server turns out to have them, they are then merged back.
+	// The entries whose creation was taken back above must not be listed as dropped, because nobody
+	// has asked to drop them. A server that hasn't answered may have them after all, and they should
+	// then be merged back into the manifest.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}
@@ -200,16 +206,21 @@ func (f facts) nextUID() (uid uint64) {
 	return uid
 }
 
-// existingUID reports whether the contents of m can keep the highest existing uid, and returns that
-// uid. Three conditions must hold: the store or a server already has these contents under that uid,
-// nobody has other contents under that uid, and keeping it wouldn't cause an ID to be reused later.
-// Keeping the uid matters, because a needless new uid would make the next write of a direct writer
-// fail.
+// existingUID reports whether the contents of m can be stored under the highest uid that is already
+// in use, instead of under a new one, and returns that uid. Three conditions must hold:
+//
+//   - The store or a server already has these contents under that uid.
+//   - Nobody has other contents under that uid.
+//   - Keeping the uid wouldn't cause an ID to be reused later.
+//
+// A needless new uid would do harm if another program is writing manifests directly to the engines:
+// its next write would fail.
 func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	all := f.manifests()
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
 	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
-	// It isn't enough that a copy has this uid, because a copy doesn't report all settings.
+	// The contents only count as known under this uid if the store or an engine's own manifest has
+	// the uid. The manifest of a single vbucket isn't enough, because it doesn't report all settings.
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs
@@ -249,9 +260,9 @@ func (n Node) isForeign(m Manifest) bool {
 }
 
 // writesAfterRestart returns a write for each server that has forgotten its manifest in a restart.
-// The write gives the server the manifest of its own copy, so it drops nothing. It is used during a
-// conflict, when our manifest can't be sent, so that clients can still look up collections on that
-// server.
+// It is used while a [Conflict] keeps our manifest from being sent, so that clients can still look
+// up collections on such a server. The write gives the server the manifest that one of its own
+// active vbuckets has kept on disk, so it drops nothing.
 func (f facts) writesAfterRestart() (writes []Write) {
 	for _, n := range f.servers {
 		mayHaveDirectWrite := n.Manifest.UID > f.record.baseline(n.Name)
@@ -262,9 +273,13 @@ func (f facts) writesAfterRestart() (writes []Write) {
 	return writes
 }
 
-// writes returns a write for each node that doesn't have m yet. A joining node with a foreign
-// manifest is first cleared with the default manifest. A restarted server whose manifest has other
-// names than m first gets the manifest of its own copy.
+// writes returns a write for each node that doesn't have m yet. In two cases the engine could
+// refuse m, so it is sent another manifest first:
+//
+//   - A joining node has a manifest from another bucket, or from an earlier time. It first gets the
+//     default manifest, which clears it.
+//   - A restarted server has another name for one of m's IDs. It first gets the manifest that one
+//     of its own active vbuckets has kept on disk.
 func (f facts) writes(m Manifest) (writes []Write) {
 	for i, n := range slices.Concat(f.servers, f.joining) {
 		if n.Manifest.Equal(m) {

@@ -6,58 +6,73 @@ import (
 	"slices"
 )
 
-// This file merges the direct writes that the servers have taken into the stored manifest. The
-// servers keep no history, so the merge only sees their present manifests. From these and the
+// Other programs may send manifests straight to the engines, which is called a direct write. This
+// file merges such changes into the stored manifest.
+//
+// The servers keep no history, so the merge only sees their present manifests. From these and the
 // record, it works out which server has created or dropped an entry, and which server is merely
 // behind. The package documentation has the rules.
 
-// merge is the stored manifest together with the servers' direct writes. It may have conflicts.
+// merge is the result of combining the stored manifest with the changes that other programs have
+// made directly on the servers. It may not be a valid manifest, because those changes may be in
+// [Conflict].
 type merge struct {
 	Manifest
 
-	// droppedScopes has the scopes that a direct write has dropped, although they contain a
-	// collection that the writer didn't know. Each scope is listed with the servers that have
-	// dropped it. Such a scope stays in the merged manifest until that collection is dropped too.
-	// Until then, the manifest has a conflict, and can't be sent.
+	// droppedScopes has the scopes that another program has dropped directly on some servers, without
+	// knowing that other servers have a collection in them. Each scope is listed with the servers
+	// that have dropped it. Such a scope stays in the merged manifest until that collection is
+	// dropped too. Until then, the manifest has a [Conflict], and can't be sent.
 	droppedScopes map[Key][]string
-	// direct is the value for the field [Record.direct] once this manifest is stored.
+	// direct covers the uids of the manifests that other programs have written directly to the
+	// servers, and that this merge includes. It becomes [Record.direct] once the merged manifest is
+	// stored.
 	direct uidRange
 }
 
-// reading is a manifest that was read from a server, or from one of its copies, and that may
-// contain direct writes. A manifest that is older than the server's baseline usually doesn't count
-// as a reading: see [facts.readings].
+// reading is a manifest that was read from a server, or from one of its vbuckets, and that may
+// contain changes that another program has made directly on that server. A manifest usually can't
+// contain such changes if it is older than the last one that the server is known to have got from
+// us. It is then left out: see [facts.readings].
 type reading struct {
 	Manifest
 
 	server string
 	// baseline is the uid of the stored manifest that this manifest is assumed to be derived from.
-	// That is usually the server's baseline.
+	// That is usually the last stored manifest that the server is known to have had: see
+	// [Record.baseline].
 	baseline uint64
-	// isDetailed means that this manifest is the best evidence from its server. It is false for the
-	// manifest of a copy if the server's own manifest is at least as new, because copies don't
-	// report all settings.
+	// isDetailed means that the merge may rely on this manifest for drops and settings, and not only
+	// for new entries. It is always true for a server's own manifest. For the manifest of a vbucket,
+	// it is only true if that manifest is newer than the server's own, because vbuckets don't report
+	// all settings.
 	isDetailed bool
 }
 
-// isLeftByOlderRelease reports whether the manifest has exactly the uid of its baseline. A direct
-// write would have raised the uid, so any difference from our manifest of that uid was left by a
-// release before 1.2. Nothing then shows who has dropped or edited an entry, so only the manifest's
-// additional entries count.
+// isLeftByOlderRelease reports whether the manifest still has the uid of the stored manifest that
+// it is derived from. No other program can then have changed it, because that would have raised the
+// uid. If it differs from the stored manifest all the same, a release before 1.2 has left that
+// difference.
+//
+// Nothing shows which side of such a difference has dropped or edited an entry. So the merge only
+// takes the entries that this manifest has in addition to ours.
 func (r reading) isLeftByOlderRelease() bool { return r.UID == r.baseline }
 
-// showsOnlyCreations reports whether the reading is no evidence of drops or changed settings.
+// showsOnlyCreations reports whether the merge may only take new entries from this manifest. If so,
+// a missing entry doesn't prove a drop, and a different setting doesn't prove an edit.
 func (r reading) showsOnlyCreations() bool { return r.isLeftByOlderRelease() || !r.isDetailed }
 
-// readings returns the manifests that may have direct writes, in the order of their uids.
+// readings returns the servers' manifests that may contain changes that other programs have made
+// directly on the servers. They are sorted by uid.
 func (f facts) readings() (all []reading) {
 	add := func(server string, m Manifest, isDetailed bool) {
 		baseline := f.record.baseline(server)
 		if m.UID < baseline && f.record.clashesWith(m) {
 			baseline = m.UID // these copies have refused all later manifests, so they never reached the baseline
 		}
-		// A uid below the baseline means that the engine has forgotten its manifest in a restart.
-		// The uid 0 means that it has never had a change.
+		// Two kinds of manifest can't have new changes, and are left out. If the uid is lower than one
+		// that the server is known to have had, the engine has forgotten its manifest in a restart. If
+		// the uid is 0, the manifest has never been changed.
 		if m.UID >= baseline && m.UID > 0 {
 			all = append(all, reading{m, server, baseline, isDetailed})
 		}
@@ -72,23 +87,25 @@ func (f facts) readings() (all []reading) {
 	return all
 }
 
-// directWrite is the latest manifest that is known to come from a direct writer. The zero value
-// means that there is none.
+// directWrite is the latest manifest that another program is known to have sent straight to the
+// engines, bypassing the manager. Such a program is called a direct writer. The zero value means
+// that there is no such manifest.
 type directWrite struct {
 	Manifest
 
-	// baseline is the uid of the stored manifest that the direct writers began with. Any manifest
-	// whose uid lies between the baseline and the direct write's uid may be an earlier write of
-	// theirs.
+	// baseline is the uid of the stored manifest that the other program began with. The program may
+	// have written several manifests in a row. So any manifest whose uid lies between baseline and
+	// UID may be one of its earlier writes.
 	baseline uint64
 }
 
-// latestDirectWrite returns the most recent direct write. If a server has a higher uid than the
-// store, that is the manifest with the highest uid. If several manifests share that uid, the result
-// has the entries of all of them.
+// latestDirectWrite returns the most recent manifest that another program has sent straight to the
+// engines.
 //
-// If no server is ahead of the store, the result is the last direct write that the store has
-// merged, as far as the record still shows it.
+// If some server has a higher uid than the store, that is the manifest with the highest uid. If
+// several manifests share that uid, the result has the entries of all of them. If no server is
+// ahead of the store, the result is the last such manifest that was merged into the store, as far
+// as the record still shows it.
 func (f facts) latestDirectWrite(readings []reading) directWrite {
 	record := f.record
 	latest := directWrite{Manifest{record.direct.UpTo, map[Key]Settings{}}, record.direct.After}
@@ -114,36 +131,39 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 	return latest
 }
 
-// mayFollow reports whether the direct write w may be derived from a manifest with the given uid.
-// That is possible if the uid lies between the uid of the manifest that the direct writers began
-// with, and the uid of their latest manifest.
+// mayFollow reports whether w may be a later version of a manifest with the given uid. That is
+// possible if the given uid is above that of the stored manifest that w's writer began with, and
+// below w's own.
 func (w directWrite) mayFollow(uid uint64) bool { return w.baseline < uid && uid < w.UID }
 
-// droppedFrom returns the entries of an earlier manifest that the direct writers have dropped. If w
-// lacks such an entry, there are two explanations: the writers have dropped the entry, or they
-// never knew it. The IDs can prove that they never knew it.
+// droppedFrom returns the entries of the manifest in the argument earlier that w's writer has
+// dropped. If w lacks an entry of that manifest, there are two explanations: the writer has dropped
+// the entry, or never knew it. The IDs can prove the second:
 //
-// Suppose that w has an entry with the ID n, which the earlier manifest lacks. A dropped entry
-// never returns, so the writers have created that entry themselves. New IDs only rise, so the
-// writers then knew no entry with the ID n or higher. The earlier manifest's entries from n upwards
-// therefore don't count as dropped. In particular, no entry counts as dropped if w has its ID under
-// another name.
+//  1. Suppose that w has an entry with the ID n, and that the earlier manifest lacks this entry.
+//  2. A dropped entry never returns, so the writer must have created this entry.
+//  3. A new ID is higher than all IDs that its creator knows. So the writer knew no entry with the
+//     ID n or higher.
+//
+// The earlier manifest's entries from n upwards therefore don't count as dropped. In particular, no
+// entry counts as dropped if w has its ID under another name.
 func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	if !w.mayFollow(earlier.UID) {
 		return nil
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
-		// Too few uids lie between the two manifests for all these creations, so w isn't derived
-		// from the earlier manifest.
+		// Creating the entries that only w has would take more manifests than there are uids between
+		// the earlier manifest and w. So w isn't derived from the earlier manifest, and has dropped
+		// nothing from it.
 		return nil
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
 	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
-		// Dropping a name and creating it again usually takes two manifests. If the uid of w is
-		// only one higher than the earlier uid, it is safer to assume that two independent writers
-		// have each created the name. That counts as a conflict, which keeps the documents of both
-		// entries.
+		// The two manifests have the same name under different IDs. The writer of w might have dropped
+		// the name and created it again, but that usually takes two manifests, and the uid has only
+		// risen by one. So it is safer to assume that two independent writers have each created the
+		// name. That is treated as a [Conflict], which keeps the documents of both entries.
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
@@ -168,7 +188,8 @@ func stepsToCreate(keys []Key) (steps uint64) {
 	return steps
 }
 
-// merged merges the servers' direct writes into the stored manifest.
+// merged returns the stored manifest, combined with the changes that other programs have made
+// directly on the servers.
 func (f facts) merged() merge {
 	readings := f.readings()
 	latest := f.latestDirectWrite(readings)
@@ -202,9 +223,12 @@ func (f facts) merged() merge {
 	return m
 }
 
-// addCreations adds a reading's new entries to the merged manifest: those that the store neither
-// has nor has dropped. If the reading's server is behind the latest direct write, it may still have
-// entries that this write has dropped. Those entries are left out.
+// addCreations adds the new entries of one server's manifest to the merged manifest. An entry is
+// new if the store doesn't have it, and hasn't dropped it either.
+//
+// The argument latest is the newest manifest that another program has sent straight to the engines.
+// If this server has missed that manifest, it may still have entries that the program has dropped.
+// Those entries are left out.
 func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	var droppedSince []Key
 	if !its.isLeftByOlderRelease() {
@@ -218,9 +242,12 @@ func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	}
 }
 
-// applyEdits copies a reading's changed settings of stored entries into the merged manifest. It
-// ignores settings that may be outdated: those that a later direct write may have replaced, and
-// those of a server that may have missed an edit that a caller has asked us for.
+// applyEdits looks for stored entries whose settings differ in one server's manifest, and copies
+// the server's settings into the merged manifest. It ignores the server's settings if they may be
+// outdated. That is so in two cases:
+//
+//   - Another program may have replaced them since, with the manifest in the argument latest.
+//   - The server may have missed an edit that a caller has asked us for.
 func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 	if its.showsOnlyCreations() || latest.mayFollow(its.UID) {
 		return
@@ -258,12 +285,14 @@ func (f facts) provenDrops(readings []reading) map[Key][]string {
 	return drops
 }
 
-// keepWithItsScope handles a collection k whose scope is missing from the merge. It either drops
-// the collection too, or puts the scope back.
+// keepWithItsScope repairs the merged manifest m if it has the collection k, but not the
+// collection's scope. It drops the collection too in two cases:
 //
-// The collection is dropped if the store has dropped the scope. It is also dropped if a direct
-// write has dropped the scope and no server can have documents in the collection. Otherwise the
-// scope is put back, so that no documents are lost without an operator's decision.
+//   - The scope has been dropped in the store.
+//   - Another program has dropped the scope directly on the servers, and no server can have
+//     documents in the collection.
+//
+// Otherwise it puts the scope back, so that no documents are lost without an operator's decision.
 func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	scope := k.scope()
 	if m.has(scope) {
@@ -282,8 +311,9 @@ func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	}
 }
 
-// dropEmptyScopes completes the drop of the scopes in m.droppedScopes: it removes each of them from
-// the manifest next once next has no collection in that scope.
+// dropEmptyScopes completes the drops in m.droppedScopes. Those scopes were only kept because they
+// still had a collection. So each of them is removed from the given manifest if it has no
+// collection there any more.
 func (m merge) dropEmptyScopes(next Manifest) {
 	for scope := range m.droppedScopes {
 		if !slices.ContainsFunc(next.Keys(), func(k Key) bool { return k != scope && k.scope() == scope }) {

@@ -9,26 +9,26 @@ import (
 )
 
 // Record is what the store has about a bucket's collections. It consists of the manifest, and of
-// enough history to distinguish a server that is behind from a server that was changed directly.
-// The manifest's uid never falls.
+// enough history to distinguish a server that is behind from a server whose manifest another
+// program has changed directly. The manifest's uid never falls.
 //
 // If the store is restored from an older copy, the servers may have had manifests that the record
 // doesn't know. That is harmless:
 //
-//   - The unknown manifests count as direct writes, so the highest of them replaces the stored
-//     manifest.
-//   - A server's baseline may be too low. But a baseline is only used as proof of what the server
-//     once had, and that stays true.
-//   - A recorded conflict is kept, because the servers can't show it again once one of an ID's two
-//     names has been dropped. If the conflict has been resolved since, the operator has to repeat a
-//     deletion.
+//   - The unknown manifests are treated as if another program had written them, so the one with the
+//     highest uid replaces the stored manifest.
+//   - The record notes the latest manifest that each server is known to have had, and that note may
+//     be outdated. But it is only used as proof of what the server once had, and that stays true.
+//   - A recorded [Conflict] is kept. It couldn't be found again from the servers, once one of an
+//     ID's two names has been dropped. If the conflict has been resolved since, the operator has to
+//     repeat a deletion.
 //
 // See [AfterRestore] for the other fields.
 type Record struct {
 	Manifest
-	// agreed is the uid of a stored manifest that all servers have reached. It is the baseline of
-	// any server that is missing from the field seen. History up to this uid is no longer needed,
-	// and [Record.confirmed] removes it.
+	// agreed is the uid of a stored manifest that all servers have reached. A server that is missing
+	// from the field seen is assumed to be at this uid. The record needn't list the changes up to
+	// this uid any more, so [Record.confirmed] removes them.
 	//
 	// Invariant: agreed is at most the manifest's uid, and at most every uid in seen.
 	agreed uint64
@@ -36,28 +36,31 @@ type Record struct {
 	// have taken. A server may have taken a later manifest without our knowing. A server is missing
 	// if it isn't known to have taken any. See [Record.baseline].
 	seen map[string]uint64
-	// changed lists the entries that the store has created, edited or dropped, and whose change
-	// some server may still lack. An entry that is listed here but isn't in the manifest has been
-	// dropped. If a server still has such an entry, the server is behind, and the entry must not be
-	// merged back.
+	// changed lists the scopes and collections that were created, edited or dropped in the stored
+	// manifest, for as long as some server may have missed that change. An entry that is listed here
+	// but isn't in the manifest has been dropped. If a server still has such an entry, the server is
+	// behind, and the entry must not be merged back.
 	//
-	// Invariant: the uid of each change is above the field agreed, and at most the manifest's uid.
+	// Invariant: the uid of each change is higher than the uid in the field agreed, and at most the
+	// manifest's uid.
 	changed map[Key]change
-	// direct covers the uids of the direct writes that the store has merged. A direct writer may
-	// write several manifests in a row. So a server that returns with a uid inside this range may
-	// have entries that the writer has dropped later. The range is emptied once all servers have
-	// reached its end.
+	// direct covers the uids of the manifests that another program has sent straight to the engines,
+	// and whose result has been merged into the store. Such a program may write several manifests in
+	// a row. So if a server comes back with a uid inside this range, it may still have entries that
+	// the program went on to drop. The range is emptied once all servers have reached its end.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
 	// Conflict is set, the manifest isn't sent to any node, and the only change that is accepted is
 	// to drop a scope or a collection.
 	Conflict *Conflict
-	// unshared lists the entries (scopes and collections) that a conflict prevents from being added
-	// to the manifest, or from being sent to some servers. For each entry, it records which servers
-	// have that entry. The entry therefore isn't forgotten if all of those servers stop answering.
-	// The list also has entries that have been dropped, but are still part of a conflict: dropped
-	// scopes, and the entries that [facts.predecessors] returns.
+	// unshared lists the scopes and collections that only some servers have, or that only the store
+	// has, because a [Conflict] keeps the manifests from being merged. Each is listed with the
+	// servers that have it, so that it isn't forgotten if all of those servers stop answering.
+	//
+	// The list also has two kinds of dropped entry that are still part of a conflict: scopes in which
+	// other servers have a collection, and entries whose IDs have been reused (see
+	// [facts.predecessors]).
 	//
 	// Invariant: unshared is empty unless Conflict is set.
 	unshared []Version
@@ -73,13 +76,14 @@ type change struct {
 	// uid is the uid of the stored manifest that last created, edited or dropped the entry.
 	uid uint64
 	// created is the uid of the first stored manifest that had the entry, or 0 if all servers have
-	// had the entry. So a server whose baseline is at least this uid has had the entry.
+	// had the entry. So any server that is known to have reached this uid has had the entry.
 	//
 	// Invariant: created is at most the field uid.
 	created uint64
-	// isDirect means that the change was made directly on the servers, and that the store has only
-	// copied it from there. The manager has acknowledged the change to no caller, so a direct write
-	// with a higher uid may override it.
+	// isDirect means that another program has made the change directly on the servers, and that the
+	// store has only copied it from there. A change that the manager has acknowledged to a caller
+	// must never be lost, but no such promise was made for this one. So it may be overridden if a
+	// server turns up with a manifest that has a higher uid.
 	isDirect bool
 }
 
@@ -91,10 +95,13 @@ type uidRange struct {
 
 func (r Record) hasChanged(k Key) bool { return r.changed[k].uid > 0 }
 
-// replace gives the record a new manifest, and lists the differences from the old manifest in
-// r.changed. The argument requested has the entries that a caller has changed, even if the store
-// never had them. All other differences are recorded as direct writes, whose uids are in the
-// argument direct.
+// replace gives the record the new manifest m, and lists the differences from the old manifest in
+// r.changed.
+//
+// The argument requested has the entries that were changed at a caller's request. They are listed
+// even if the store never had them. All other differences are recorded as changes that another
+// program has made directly on the servers. The argument direct covers the uids of that program's
+// manifests.
 func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	changed := map[Key]change{}
 	maps.Copy(changed, r.changed)
@@ -113,10 +120,13 @@ func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 // AfterRestore takes a stored record from a store that has turned out to be an older copy, and
 // returns the record to store instead.
 //
-// The recorded changes may have reached all servers long ago, and have been undone since. So they
-// are marked as direct writes, which a server's higher manifest may override. The refusals are
-// removed, because the next write finds any that still hold. [Record] says why the other fields can
-// stay.
+// The record lists the changes that some servers had yet to receive, and the manager would normally
+// insist on them. But they may have reached all servers long ago, and have been undone since. So
+// AfterRestore marks them as if another program had made them, which allows a server's manifest
+// with a higher uid to override them.
+//
+// It also removes the servers' refusals, because the next write finds any that still hold. [Record]
+// says why the other fields can stay.
 func AfterRestore(text []byte) []byte {
 	r, err := ParseRecord(text)
 	if err != nil || len(r.changed)+len(r.Refusals) == 0 {
@@ -131,9 +141,11 @@ func AfterRestore(text []byte) []byte {
 }
 
 // baseline returns the uid of the latest stored manifest that a server is known to have had.
-// Suppose that the server now has a higher uid than that, and that one of its entries differs from
-// the stored manifest. If the store hasn't changed that entry since the baseline, the difference
-// comes from a direct write.
+//
+// The baseline reveals changes that other programs have made directly on the server. Suppose that
+// the server now has a higher uid than its baseline, and that one of its entries differs from the
+// stored manifest. If the store hasn't changed that entry since the baseline, the server isn't just
+// behind, so another program must have changed the entry.
 func (r Record) baseline(node string) uint64 {
 	if uid, isKnown := r.seen[node]; isKnown {
 		return uid
@@ -142,25 +154,30 @@ func (r Record) baseline(node string) uint64 {
 }
 
 // IsOn reports whether a server is known to have had the record's manifest, and there is no
-// conflict. If so, the manifest may be sent to that server again without reading the server first:
-// it can't drop an entry that the manager hasn't seen.
+// [Conflict].
+//
+// A server is normally read before it is sent a manifest, because the manifest drops any collection
+// that the manager doesn't know of. If IsOn returns true, that reading may be skipped, because the
+// server has had this very manifest before.
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
-// NeedsCopy reports whether the full manifest of one of a server's active copies has to be read, in
-// addition to the server's own manifest. The argument uid is that copy's uid, or 0 if there is no
-// such copy. The copy has to be read in three cases:
+// NeedsCopy reports whether the full manifest of one of a server's active vbuckets has to be read,
+// in addition to the server's own manifest. The argument uid is the uid of that vbucket's manifest,
+// or 0 if the server has no active vbucket. The vbucket's manifest is needed in three cases:
 //
-//   - Its uid is higher than any that we have confirmed on this server.
+//   - Its uid is higher than any that we know this server to have received from us.
 //   - Its uid is higher than the server's, so the server has forgotten its manifest in a restart.
-//   - Not all servers have confirmed our latest uid. The copy may then have been promoted after
-//     following a server that had other contents under that uid.
+//   - Not all servers are known to have our latest manifest. One of them may have had other
+//     contents under the same uid. If this vbucket was promoted after replicating from that server,
+//     it has those contents too.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
 	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
-// confirmed returns the record with new baselines, after the manifest has been sent. The argument
-// servers lists all of the bucket's servers. The argument named taken lists the servers that now
-// have the record's manifest. History that no server needs any more is removed.
+// confirmed returns the record to store after its manifest has been sent. The argument servers
+// lists all of the bucket's servers, and the argument named taken lists those that now have the
+// manifest. The result notes that these servers are up to date. It no longer lists the changes that
+// all servers have received.
 func (r Record) confirmed(servers, taken []string) Record {
 	seen, agreed := map[string]uint64{}, r.UID
 	for _, node := range servers {

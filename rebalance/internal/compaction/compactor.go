@@ -94,11 +94,12 @@ type process struct {
 	machine *machine
 	purges  purges
 	expiry  map[bucketOnNode]expiryMachine
-	// done has the partial results of the running waves.
+	// done has the results so far of each batch of compactions (each [wave]) that is still running.
 	done map[bucketOnNode]*outcome
 }
 
-// outcome is the result of a wave so far, with the first failure.
+// outcome sums up the compactions that have ended so far in one batch (a [wave]). The field err is
+// the error of the first one that has failed.
 type outcome struct {
 	Result
 	err error

@@ -19,7 +19,8 @@ import (
 const (
 	// sampleInterval is the least time between two samples of a bucket on a node.
 	sampleInterval = 5 * time.Minute
-	// sampleRate limits the bytes per second that those samples rewrite on average.
+	// sampleRate limits the average cost of compacting files as samples, in bytes of live data per
+	// second. After a large sample, the next one is delayed accordingly.
 	sampleRate = 256 << 10
 )
 

@@ -33,12 +33,14 @@ type wave struct {
 	files   map[uint16]kv.FileSize
 	// failures counts the files that could not be compacted.
 	failures int
-	// ticket is the wave's place in the queue of waves, where the lowest number is first. The wave
-	// gets a new ticket, and so goes to the back, whenever one of its files is done.
+	// ticket is this batch's place in the queue for a free compaction slot, where the lowest number
+	// is first. Whenever one of the batch's files is done, the batch gets a new ticket, and so goes
+	// to the back.
 	ticket int
 }
 
-// maxFailures is the number of failures after which the rest of a wave is dropped.
+// maxFailures is how many compactions may fail in one batch of files (a [wave]) before the batch's
+// remaining files are skipped.
 const maxFailures = 3
 
 // minFileSize is the size in bytes below which compaction is not worth it.
@@ -80,9 +82,10 @@ func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 // isIdle reports whether no wave is running for the given bucket and node.
 func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
-// handleFilesListed starts a wave for the files of a bucket on a node where no wave is running.
-// threshold is the bucket's own threshold, or 0. The files in also are compacted even if they
-// aren't fragmented.
+// handleFilesListed takes the file sizes of a bucket on a node, and starts a batch of compactions
+// (a [wave]) for the fragmented files. It does nothing if a batch is still running there. The
+// argument threshold is the bucket's own threshold, or 0. The last argument lists vbuckets to
+// compact even if their files aren't fragmented.
 func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSize, threshold int, also ...uint16) []effect {
 	if !m.isIdle(at) {
 		return nil

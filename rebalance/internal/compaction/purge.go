@@ -18,12 +18,16 @@ var purgeNothing = time.Unix(1, 0)
 
 // If a stream resumes at a seqno below that of a purged tombstone, its copy is rolled back to zero.
 // A copy that is being built is most at risk, because its stream may resume among the oldest
-// changes. So nothing is purged during a rebalance. After a rebalance or a failover, the time
-// before which tombstones are purged stands still for one tombstone lifetime.
+// changes. So nothing is purged during a rebalance.
+//
+// Normally a compaction purges the tombstones that are older than the bucket's tombstone lifetime.
+// After a rebalance or a failover, it only purges those that were already that old when the map
+// changed. This restriction lasts for one tombstone lifetime.
 
-// purges records the last change of each bucket's map, by bucket name. The manager's start counts
-// as a change, because it doesn't know what happened earlier. A purges value is never modified, so
-// that goroutines can share it.
+// purges records the last change of each bucket's map, by bucket name. That time determines which
+// tombstones may be purged: see [purges.before]. The manager's start counts as a change, because
+// the manager doesn't know what happened earlier. A purges value is never modified, so that
+// goroutines can share it.
 type purges map[string]mapChange
 
 type mapChange struct {

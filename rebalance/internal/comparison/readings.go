@@ -24,11 +24,13 @@ import (
 // proved. Package verify explains why that is enough.
 
 const (
-	// documentRounds is how many times the copies must be read, with the same fault each time,
-	// before that fault counts as proved. The first round only serves to rule out most of the
-	// changes that were in flight, so the second round follows without waiting for the replica. The
-	// second and third rounds are the proof, and the replica has to catch up with its active
-	// between them.
+	// documentRounds is how many times the copies must be read, with the same fault each time, before
+	// that fault counts as proved.
+	//
+	// The first round only narrows the search: most of the differences that it finds are writes that
+	// were still on their way to the replica. The second round follows without waiting for the
+	// replica. The replica then has to catch up with its active, and a difference is proved if the
+	// third round still finds it.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
 	rereadInterval = 250 * time.Millisecond

@@ -15,18 +15,23 @@ import (
 // Caller is a node that asks for permission to stop.
 type Caller struct {
 	Node string
-	// IsOut means that the node has lost actives or replicas, in a handover or a failure, and
-	// hasn't got them back yet. The resulting imbalance doesn't count against the node.
+	// IsOut means that the node has lost actives or replicas, in a handover or a failure, and hasn't
+	// got them back yet. The cluster is then unbalanced, but that is no reason to refuse this node
+	// permission to stop.
 	IsOut bool
-	// HasBegun is set once the caller's handover has started. From then on, the moves that the
-	// handover causes don't count against the caller.
+	// HasBegun is set once the node has started to hand its vbuckets over. The cluster then looks
+	// busy and unbalanced because of those moves, which is no reason to refuse this node permission
+	// to stop.
 	HasBegun bool
 }
 
 // lasting lists the kinds of warning that don't keep a machine from getting permission to stop,
 // because a working machine can have them for weeks. Often all machines have such a warning, and
-// the cure is to reboot them one by one. The warning about a disk that lags behind is included for
-// another reason: a handover waits for the other nodes' disks anyway.
+// the cure is to reboot them one by one.
+//
+// [cluster.WarningUnpersisted], which says that a node's disk lags behind, is listed for another
+// reason. Before a machine gets permission, its handover waits anyway until the other nodes have
+// written their changes to disk.
 var lasting = []cluster.WarningKind{
 	cluster.WarningDisk, cluster.WarningMemory, cluster.WarningQuota, cluster.WarningConnections,
 	cluster.WarningClock, cluster.WarningEngine, cluster.WarningCompaction, cluster.WarningOpenFiles,
@@ -58,9 +63,10 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// The counts in b.Map don't say which node is behind, or whether the handover's own moves are
-	// to blame. It is safe to ignore them, because the handover waits for all other copies before
-	// it ends.
+	// Once the handover has begun, ignore b.Map, which counts the vbuckets that are moving or out of
+	// sync. The counts don't say which node is behind, and may be due to the handover's own moves.
+	// Ignoring them is safe, because the handover only ends once the copies on all other nodes have
+	// caught up.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}
@@ -76,11 +82,13 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 	return b
 }
 
-// excuseClientProblems returns the problems that still count against the caller. If the caller's
-// own node has a kind of problem, that kind is excused on all nodes. Otherwise, if all certificates
-// expired together, no machine could reboot to get a new one.
+// excuseClientProblems takes the problems that keep new clients from connecting, and returns those
+// that should block the caller's stop.
 //
-// None of these problems counts once the caller is failed over, as it is at the end of its
+// If the caller's own node has a kind of problem, that kind is ignored on all nodes. Without this
+// rule, no machine could reboot to get a new certificate if all certificates expired together.
+//
+// All of these problems are ignored once the caller is failed over, as it is at the end of its
 // handover. The status then no longer shows the caller's own problems, and clients lose nothing
 // more if the caller reboots.
 func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {

@@ -40,8 +40,10 @@ type Mark struct {
 	Saved bool   `json:"saved,omitempty"`
 }
 
-// CountAsDead sets the state of marked copies to dead in answers. If the marks can't be read, it
-// does so for every replica outside its chain.
+// CountAsDead corrects the states of the copies in answers. A diverged copy is made a replica while
+// its changes are saved, and stays one if the save is interrupted. Such a copy has a [Mark] in the
+// store, and CountAsDead changes its state in answers to dead. If the marks can't be read, it does
+// so for every replica that is outside its chain.
 func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[string]workercmd.Copies) (err error) {
 	var marks []Mark
 	read := false
@@ -74,8 +76,10 @@ type Node struct {
 	SetState func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error
 }
 
-// Save saves the tails that haven't been saved yet, and reports whether there were any. If it
-// returns no error, all tails are on disk.
+// Save saves the diverged changes of a node's copies. Each element of the argument tails describes
+// the changes that one copy has and its active lacks. Save skips the changes that have been saved
+// before, and reports whether any were left to save. If it returns no error, all of the changes are
+// on disk.
 func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []workercmd.Tail) (saved bool, err error) {
 	all, err := s.Marks(ctx, doc.Name)
 	if err != nil {
@@ -120,7 +124,8 @@ func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []
 	return err == nil, err
 }
 
-// Unmark drops the marks of nodes whose diverged copies have all been deleted.
+// Unmark deletes each [Mark] that the store has for the given nodes in a bucket. Call it once all
+// diverged copies on those nodes have been deleted.
 func Unmark(ctx context.Context, s Saver, bucket string, nodes []string) error {
 	all, err := s.Marks(ctx, bucket)
 	if others := except(all, nodes...); err == nil && len(others) < len(all) {

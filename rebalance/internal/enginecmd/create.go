@@ -161,8 +161,9 @@ type stateError struct{ state string }
 
 func (e *stateError) Error() string { return "the bucket is " + e.state }
 
-// checkUsable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a
-// bucket that does not exist, is being created, or is paused.
+// checkUsable returns nil if a bucket has been loaded from disk. A node gives the same error
+// whether the bucket does not exist, is still being created, or is paused. So after that error,
+// checkUsable asks for the bucket's state to find out which case applies.
 func checkUsable(ctx context.Context, server, bucket engineconn.KV, name string, until time.Time) error {
 	return retryTemporary(ctx, until, func() error {
 		err := engineconn.WarmedUp(ctx, bucket)
@@ -205,13 +206,15 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, server.DeleteBucket(ctx, c.Bucket)
 }
 
-// Unload unloads an incarnation of a bucket (one load of it from disk) that has refused to admit
-// clients, and keeps the bucket's files. It succeeds if that incarnation has ended already.
+// Unload unloads a bucket from the engine, and keeps the bucket's files. It is for a bucket that
+// was loaded while its disk was full, and so refuses clients until it is loaded again. Each load of
+// a bucket is called an incarnation, and the field Load has the ID of the one to end. Unload
+// succeeds if that incarnation has ended already.
 //
-// Unload uses a forced deletion, so that the engine treats it as a crash, and starts new failover
-// log branches at the next load. After a clean stop, the next incarnation would instead continue
-// the branches from before the last crash, because the unloaded incarnation couldn't write its own
-// new branches to disk.
+// Unload uses a forced deletion, which the engine treats as a crash. The next load therefore starts
+// new failover log branches. That is needed because the unloaded incarnation couldn't write its own
+// new branches to disk. After a clean stop, the next load would continue the old branches, from
+// before the last crash.
 type Unload struct {
 	Bucket string `json:"bucket"`
 	Load   string `json:"load"`
@@ -226,8 +229,9 @@ func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
 		return none, err
 	}
 	defer at.Reset() // the connection is left without a bucket
-	// Delete the bucket over the pinned connection: any other connection could reach a later
-	// incarnation.
+	// Delete the bucket over the connection on which its ID was just checked. If the engine restarts
+	// meanwhile, that connection breaks, whereas a new connection would delete the freshly loaded
+	// bucket.
 	return none, pinned.DeleteBucket(ctx, c.Bucket)
 }
 

@@ -22,7 +22,8 @@ type HandleTable[T any] struct {
 	Limit   int
 	Discard func(T)
 
-	// expiring passes a panic in Discard on to the next Put.
+	// expiring runs the goroutines that discard unused entries. If Discard panics in one of them, the
+	// next call of Put panics in turn.
 	expiring task.Group
 
 	mu      sync.Mutex

@@ -138,7 +138,8 @@ type ReadMap struct{}
 // Do implements [Command].
 func (ReadMap) Do(ctx context.Context, at Engine) ([]byte, error) { return at.ClusterConfig(ctx) }
 
-// ReadGuest asks for a bucket's state on a node that may only have its map.
+// ReadGuest asks for a bucket's state on a node that may be a guest. A guest has no copies of the
+// bucket, and only holds the bucket's map so that clients can fetch it there.
 type ReadGuest struct {
 	Bucket string `json:"bucket"`
 }
@@ -227,8 +228,9 @@ func (Survey) Do(ctx context.Context, at Engine) (survey Surveyed, err error) {
 	return survey, err
 }
 
-// MeasureDisk asks for the file system that a bucket with this directory would use. The answer is
-// zero unless an agent measures it.
+// MeasureDisk asks for the size and the free space of the file system that contains Directory, or
+// that will contain it once a bucket is created there. Only an agent can measure that, so without
+// one the answer is zero.
 type MeasureDisk struct {
 	Directory string `json:"directory"`
 }

@@ -99,9 +99,13 @@ func (Shut) Do(ctx context.Context, at Engine) (result HasShut, err error) {
 
 // Admit enables traffic, which admits clients.
 type Admit struct {
-	// Own lists the only vbuckets that clients may write to on this node; nil allows all.
+	// Own lists the vbuckets that should be active on this node. The command fails if the node has
+	// any other active or pending copy, because clients could write to that copy. If Own is nil,
+	// nothing is checked.
 	Own []uint16 `json:"own"`
-	// Load is the ID of the incarnation that had admitted clients before.
+	// Load identifies the incarnation of the bucket (one load of it from disk) that was admitting
+	// clients before they were shut out. The command fails if the bucket has been loaded again since.
+	// If Load is empty, any incarnation will do.
 	Load string `json:"load,omitempty"`
 	// UUIDs holds the expected UUIDs for some of the vbuckets in Own. A mismatch reveals a crash
 	// even if the agent or the engine has no incarnation ID.
@@ -137,9 +141,13 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 // Clients are not admitted afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
-	// Delete means that the bucket is also removed from this engine. Deleted means that the bucket
-	// was deleted from the cluster, rather than flushed. After a flush the copies are created
-	// again, and only those in Actives can be active.
+	// Delete means that the bucket is also removed from this engine, once it is empty.
+	//
+	// Deleted gives the reason for the erasure: it is true if the bucket was deleted from the
+	// cluster, and false if it was flushed.
+	//
+	// After a flush, the copies are created again, empty and in their old states. But an active copy
+	// only stays active if its vbucket is in Actives. Otherwise it becomes dead.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`
@@ -148,7 +156,9 @@ type Erase struct {
 // Erased is the answer to [Erase].
 type Erased struct {
 	Copies int `json:"copies"`
-	// Admitted means that this incarnation had admitted clients before, and must do so again.
+	// Admitted means that the bucket was admitting clients before the erasure, so the caller has to
+	// admit them again with [Admit]. Load identifies the bucket's incarnation (one load of it from
+	// disk), and should be passed to that command.
 	Admitted bool   `json:"admitted,omitempty"`
 	Load     string `json:"load,omitempty"`
 }

@@ -9,13 +9,17 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A restarted engine changes its actives even before it admits clients, so their high seqnos don't
-// show what they had in their files. This file finds that out. Normally the seqno is the start of
-// the copy's first checkpoint in memory. But later changes can displace that checkpoint. A few new
+// This file finds out the last seqno that each active copy had in its file when a restarted engine
+// loaded it. The copy's high seqno doesn't show that, because the engine changes its actives even
+// before it admits clients.
+//
+// Normally the wanted seqno is the start of the copy's first checkpoint in memory. But later
+// changes can push that checkpoint out of memory, which is called displacing it. A few new
 // collections are enough for that, and they arrive in two ways:
 //
-//   - The warm-up creates the collections that a copy lacks. It first begins a new branch at the
-//     end of the file, as it does after any crash. So the failover log has the seqno.
+//   - The warm-up creates the collections that a copy lacks. Before it does so, it begins a new
+//     failover log branch at the end of the file, as it does after any crash. So the failover log
+//     has the wanted seqno.
 //   - We send a manifest after the warm-up. That begins no branch, so we read the seqnos, and
 //     remember them, before we send the manifest.
 //
@@ -42,7 +46,8 @@ func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketIn
 	return loaded, err
 }
 
-// firstCheckpoints returns the start of each active's first checkpoint, or 0 if it is displaced.
+// firstCheckpoints returns, for each active copy, the seqno at which its first checkpoint since the
+// load begins. The seqno is 0 if that checkpoint is no longer in memory.
 func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (starts map[uint16]uint64, err error) {
 	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
 		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
@@ -62,9 +67,9 @@ func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	return starts, err
 }
 
-// correctDisplaced corrects the entries of the map loaded for copies whose first checkpoint may
-// have been displaced. It uses the remembered seqno if there is one, and otherwise the start of the
-// newest branch.
+// correctDisplaced fills in the seqnos in the argument loaded for copies whose first checkpoint may
+// no longer be in memory. It uses the seqno that [sessionKV.SetManifest] has remembered, if there
+// is one. Otherwise it uses the start of the copy's newest failover log branch.
 func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	var remembered map[uint16]uint64
 	if s, ok := bucket.(sessionKV); ok {
@@ -91,11 +96,13 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	})
 }
 
-// correctInsideSnapshots corrects the entries of the map loaded for copies that were promoted in
-// the middle of a snapshot, and have taken no write since. Their first checkpoint begins at the
-// start of that snapshot, which would look as if they had lost data. Their persisted seqno is used
-// instead. That seqno is still the last one in the file as it was loaded, because an active's first
-// write to disk would have ended the snapshot.
+// correctInsideSnapshots corrects the seqnos in the argument loaded for copies that were promoted
+// in the middle of a snapshot, and have taken no write since.
+//
+// The first checkpoint of such a copy begins at the start of that snapshot, so the copy would seem
+// to have lost the changes after it. The copy's persisted seqno is used instead. That is still the
+// last seqno of the file as it was loaded: if the active had written anything to disk since, that
+// write would have ended the snapshot.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {
@@ -122,9 +129,9 @@ type loadedSeqnos struct {
 	seqnos      map[uint16]uint64
 }
 
-// SetManifest sends a collections manifest. If the bucket doesn't admit clients yet, it first
-// remembers the result of [LoadedSeqnos], because the manifest may displace the checkpoints that
-// this result comes from.
+// SetManifest sends a collections manifest. New collections may push a copy's first checkpoint out
+// of memory, and [LoadedSeqnos] needs that checkpoint to tell what the copy had on disk. So if the
+// bucket doesn't admit clients yet, SetManifest first calls LoadedSeqnos, and remembers the result.
 func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) (err error) {
 	if s.pinned, err = s.Client(ctx); err != nil {
 		return err
@@ -154,7 +161,9 @@ func (s sessionKV) rememberSeqnos(ctx context.Context) error {
 	return err
 }
 
-// rememberedSeqnos returns what was remembered of the incarnation that s is pinned to, or nil.
+// rememberedSeqnos returns the result of [LoadedSeqnos] that [sessionKV.SetManifest] has saved for
+// this bucket and node. It returns nil if there is none, or if that result is from another load of
+// the bucket than the one that s is pinned to.
 func (s sessionKV) rememberedSeqnos() map[uint16]uint64 {
 	found, _ := s.owner.loaded.Load(bucketOn{s.node, s.bucket})
 	loaded, _ := found.(loadedSeqnos)

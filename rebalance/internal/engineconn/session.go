@@ -77,7 +77,7 @@ type sessionKV struct {
 	incarnation *atomic.Pointer[knownIncarnation]
 	// admitted is set once the node was seen to admit clients.
 	admitted *atomic.Pointer[admission]
-	// owner tracks this connection with the others of the process.
+	// owner is the set of connections that this one belongs to. It has the state that they share.
 	owner        *Connections
 	node, bucket string
 }

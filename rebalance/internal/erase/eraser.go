@@ -25,12 +25,14 @@ type Options struct {
 	Send    enginecmd.Send
 	// Locks has the lock that must be held while a bucket is created or deleted on a node.
 	Locks *enginecmd.KeyedLock
-	// Allowed returns an error if nothing may be deleted on a node now.
+	// Allowed is called before a node's copies of a bucket are erased. If it returns an error,
+	// nothing is deleted, and the erasure stays pending.
 	Allowed func(ctx context.Context, bucket, node string) error
 	// EndReplications ends the replications into a node. They would fill its emptied copies again,
 	// from nodes that still have the old documents.
 	EndReplications func(ctx context.Context, bucket, node string) error
-	// Emptied is called when a flush has emptied the copies of a node that refuses clients.
+	// Emptied is called after a flush has emptied the copies of a node that wasn't admitting clients
+	// at the time, for example because its engine had just restarted.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	// Losing is called before an erasure causes a possible loss, and must store that loss.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
@@ -53,8 +55,9 @@ type Eraser struct {
 // New returns an eraser without erasures. Call [Eraser.Load] first.
 func New(o Options) *Eraser { return &Eraser{Options: o} }
 
-// Load reads the erasures that an earlier manager has not completed, and logs those that a restore
-// of the store has dropped.
+// Load reads the pending erasures from the store. These are the flushes and deletions of buckets
+// that an earlier manager hasn't completed on all nodes. If the store was restored from a backup,
+// and pending erasures were dropped in the process, Load logs them.
 func (e *Eraser) Load(ctx context.Context) error {
 	left, err := e.Buckets.Erasures(ctx)
 	if err != nil {
@@ -87,7 +90,9 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 }
 
 // Flushed must be called before a flush is reported as done. The argument mayServe lists the nodes
-// that may be serving clients. Flushed records which of them have missed the flush.
+// that may be serving clients. Flushed records which of them haven't been emptied yet. Such a node
+// may go on accepting writes, which its late erasure will delete, so that erasure has to report a
+// possible loss.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -120,15 +125,19 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return slices.DeleteFunc(left, isOfBucket) })
 }
 
-// logDropped logs that an outstanding erasure was dropped. It uses the error level for two reasons:
-// erased documents may come back unless an operator acts, and an adoption that runs without a
-// manager only shows errors.
+// logDropped logs that a flush or deletion of a bucket has been given up before all nodes had
+// carried it out. It uses the error level for two reasons. The documents that should have been
+// erased may come back unless an operator acts. And if a bucket is adopted while no manager is
+// running, only errors are shown.
 func (e *Eraser) logDropped(erasure store.Erasure) {
 	e.Log.With("part", "eraser", "bucket", erasure.Bucket).Error("erasure_not_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
 
-// withErasure adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that
-// already have an outstanding erasure for this name don't need another one.
+// withErasure returns the list of pending erasures with one more added, and removes the overlaps:
+//
+//   - The deletion of a bucket replaces that bucket's pending flushes, and takes over their nodes.
+//   - A node is left out of the new erasure if it still has to erase a bucket of the same name,
+//     because that earlier erasure will empty the node anyway.
 func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
 	if added.Deleted {
 		left = slices.DeleteFunc(left, func(other store.Erasure) bool {
@@ -178,7 +187,7 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// Check returns an *[Error] if a node has an outstanding erasure.
+// Check returns an *[Error] if a node has yet to carry out a flush or a deletion of the bucket.
 func (e *Eraser) Check(bucket, node string) error {
 	if erasure := e.next(bucket, node); erasure != nil {
 		return &Error{Deleted: erasure.Deleted}
@@ -197,8 +206,8 @@ func (e *Eraser) next(bucket, node string) *store.Erasure {
 	return new(e.left[i])
 }
 
-// On runs a node's outstanding erasures of a bucket. If it fails with an *[Error], the next call
-// continues.
+// The method On carries out the flushes and deletions of a bucket that are still pending on one
+// node. If it fails with an *[Error], the next call continues where this one has stopped.
 func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	if e.next(bucket, node) == nil {
 		return nil
@@ -290,8 +299,10 @@ func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node strin
 	return nil
 }
 
-// reviseMap gives a bucket's map a new revision once a node has completed an erasure. The nodes
-// then have a newer map than any copy of the store in which the erasure is still pending.
+// reviseMap gives a bucket's map a new revision once a node has completed an erasure. That protects
+// the bucket if the store is later replaced with an older copy, in which the erasure is still
+// pending. The nodes then have a newer map than the store, so the manager notices that the store is
+// outdated, and doesn't erase the node again.
 func (e *Eraser) reviseMap(ctx context.Context, bucket, node string) {
 	_, err := e.Buckets.Update(ctx, bucket, func(*store.BucketDoc) error { return nil })
 	if err == nil {
@@ -332,9 +343,10 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// An active that was serving clients during the flush may have accepted writes since,
-			// which this erasure deletes. Erasing a replica of that active counts as a possible
-			// loss too, because the active may never return.
+			// If the active has missed the flush and kept serving clients, it may have accepted writes
+			// after the flush was reported as done. Erasing the active deletes those writes, so that is a
+			// possible loss. So is erasing one of its replicas: if the active never returns, the replicas
+			// are the only place where those writes could have survived.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

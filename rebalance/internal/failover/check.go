@@ -118,9 +118,11 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 	}), ctx.Err()
 }
 
-// storedFacts returns the facts that come from the store. An operator's request fails over the
-// nodes that it names in all their buckets. But if a bucket is waiting for some other failed-over
-// node to return, the request leaves that other node in the bucket.
+// storedFacts returns the facts that come from the store.
+//
+// A failover normally also removes the nodes of earlier failovers from the buckets. But an earlier
+// failover may have skipped a bucket, which now waits for the node to come back. Such a node stays
+// in that bucket, unless this is an operator's request that names the node.
 func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request.FailoverRequest, docs: docs,

@@ -16,9 +16,9 @@
 //
 //   - The replica's agent has reconnected, or its node has a new address or agent, and the manager
 //     hasn't seen the replica's stream since.
-//   - The active died together with the leading manager, and either that was within about 2 s of a
-//     takeover or of the bucket's creation, or only one other node was replicating from the
-//     active's node.
+//   - The active died together with the leading manager. That only leaves the replica without proof
+//     if it happened within about 2 s of a takeover or of the bucket's creation, or if only one
+//     other node was replicating from the active's node.
 //
 // A replica that is silent for about 15 s is excluded from durable writes, if the other copies are
 // a majority.

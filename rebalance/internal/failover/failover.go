@@ -28,7 +28,7 @@ type Failovers struct {
 	Health   *health.Monitor
 	Repairer *repair.Repairer
 	Events   *actors.Bus[cluster.Event]
-	// Automatic also gets the end of each automatic failover.
+	// Automatic gets a copy of the event that is published on Events when an automatic failover ends.
 	Automatic *actors.Bus[cluster.FailoverEnded]
 }
 
@@ -54,8 +54,9 @@ func (p Part) risk(request cluster.FailoverRequest) repair.Risk {
 	return repair.RiskOf(request)
 }
 
-// Run checks and carries out an operator's failover, or resumes any failover. It runs outside the
-// orchestrator's mailbox.
+// Run checks a failover, and carries it out. It is used for a new failover that an operator has
+// requested, and to resume an interrupted failover of any kind. It is called on behalf of the
+// orchestrator, but outside the orchestrator's message loop.
 func (f *Failovers) Run(ctx context.Context, request catalog.Failover) (*cluster.FailoverReport, error) {
 	checked := request
 	checked.Force = true // the caller has checked for full nodes

@@ -70,9 +70,9 @@ func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.Bucket
 	return cmp.Or(one.verdict(), dryRun.Problem())
 }
 
-// verdict returns why the failover must not start, or nil. More entries in the fields losses and
-// serving never turn a refusal into nil, so a refusal is valid even before those fields are filled
-// in.
+// verdict returns why the failover must not start, or nil. It may be called before the fields
+// losses and serving are filled in. Those fields can only add reasons to refuse, so an early
+// refusal is final, whereas an early nil is not.
 func (f *facts) verdict() error {
 	if !f.request.Force {
 		if err := checkSuccessors(f.docs, f.request.Nodes, func(node string) cluster.NodeStatus { return f.statuses[node] }); err != nil {
@@ -97,9 +97,12 @@ func (f *facts) verdict() error {
 	return nil
 }
 
-// checkCollections refuses a failover that would lose a collection which, because of a conflict
-// between collections, only some of the servers have. The refusal can't be overridden: a node would
-// end up with both of the conflicting versions, although its manifest would show only one.
+// checkCollections refuses a failover that would lose a collection. That can happen while the
+// servers disagree about their collections (see [collections.Conflict]), if a leaving server has a
+// collection that the remaining servers lack.
+//
+// The refusal can't be overridden. After such a failover, a node's vbuckets would have both of the
+// conflicting collections, although the node's manifest would show only one.
 func (f *facts) checkCollections() error {
 	for _, doc := range f.docs {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one

@@ -37,11 +37,14 @@ type Finding struct {
 	// Invariant: Copies is empty unless some of these copies differ or are unreadable. The finding
 	// is open exactly while Copies is not empty.
 	Copies map[string]Copy `json:"copies,omitempty"`
-	// Right is the number of the variant that is known to be right, or 0 if that is unknown. It is
-	// set when an operator chooses a copy, or when a comparison shows that only expiries differ and
-	// that one copy has the latest ones. It is reset when a comparison finds a new difference.
+	// Right identifies the copies that are known to have the correct documents: those whose
+	// [Copy].Variant has this number. It is 0 if that is unknown.
+	//
+	// It is set when an operator chooses a copy. It is also set when a comparison shows that the
+	// copies only differ in their expiries, and that one copy has the latest ones. It is reset when a
+	// comparison finds a new difference.
 	Right int `json:"right,omitempty"`
-	// Kind says how the variants differed in the latest comparison that found a difference.
+	// Kind says how the copies differed in the latest comparison that found a difference.
 	Kind cluster.DifferenceKind `json:"kind,omitempty"`
 	// Base is the node that the other copies were compared with in the latest comparison that found
 	// a difference. It had the active at that time. Its copy may have been deleted since.
@@ -55,11 +58,13 @@ type Finding struct {
 	//
 	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`
-	// Due is the Unix time at which the active may begin to expire documents too early. It is
-	// copied from the active's [Copy].Expires in each [Records.Update]. It is 0 if the active was
-	// good at the last update, or had no early expiry. The time is kept outside the field Copies so
-	// that the next update can still report the loss, even if the active has changed or the finding
-	// has ended meanwhile.
+	// Due is the Unix time at which the active may begin to expire documents that live longer in
+	// another copy. Once that time has come, a possible loss is reported. Due is 0 if the active
+	// wasn't in doubt at the last update, or had no such document.
+	//
+	// Each [Records.Update] copies the time from the active's [Copy].Expires. It is kept in a field
+	// of its own so that the next update can still report the loss, even if the active has changed or
+	// the finding has ended meanwhile.
 	Due int64 `json:"due,omitempty"`
 	// Reported is the latest value of Due for which a loss has been reported, so that no loss is
 	// reported twice. It never decreases.
@@ -72,9 +77,9 @@ type Finding struct {
 
 // Copy is what is known about one copy.
 type Copy struct {
-	// Variant is the number of the copy's variant. It is always positive. Two copies have the same
-	// number unless they are known to differ, or may differ because one of them is new and hasn't
-	// been compared.
+	// Variant groups the copies: those with the same number are assumed to have the same documents.
+	// Copies get different numbers if they are known to differ. A new copy that hasn't been compared
+	// may also get a number of its own, because it may differ. The number is always positive.
 	Variant int `json:"variant"`
 	// Documents is how many documents differed from the copy on [Finding].Base when the two copies
 	// were compared.
@@ -96,7 +101,8 @@ func (f Finding) NeedsCheck() bool { return f.IsOpen() || f.Recheck }
 
 func (f Finding) nodes() []string { return slices.Sorted(maps.Keys(f.Copies)) }
 
-// hasVariants reports whether the copies belong to more than one variant.
+// hasVariants reports whether the finding's copies differ, or may differ: they don't all have the
+// same [Copy].Variant.
 func (f Finding) hasVariants() bool {
 	nodes := f.nodes()
 	return slices.ContainsFunc(nodes, func(node string) bool { return f.Copies[node].Variant != f.Copies[nodes[0]].Variant })
@@ -116,8 +122,8 @@ func (f Finding) IsGood(node string) bool {
 	return isKnown && !c.Unreadable && (c.Variant == f.Right || !f.hasVariants())
 }
 
-// EqualsBase reports whether a node's copy is readable, and is of the same variant as the copy on
-// [Finding].Base.
+// EqualsBase reports whether a node's copy is readable, and is assumed to have the same documents
+// as the copy that the others were compared with, which is on the node [Finding].Base.
 func (f Finding) EqualsBase(node string) bool {
 	c, isKnown := f.Copies[node]
 	return isKnown && !c.Unreadable && c.Variant == f.Copies[f.Base].Variant
@@ -133,14 +139,17 @@ func (f Finding) Names(node string) bool {
 }
 
 // Protects reports whether a node's copy must be kept, because it may be better than the active of
-// chain. Nothing is protected if the active is good. Otherwise the good copies are protected, or,
-// if there are none, all copies in the chain and in the finding.
+// the given chain. A copy is called good if it is readable and not in doubt: see [Finding.IsGood].
+// The first of these rules that applies decides:
 //
-// If the active is unreadable and the chain has no good copy, the copies in the chain are protected
-// even if a good copy exists outside it, because only they have the newer documents.
-//
-// Nothing is protected if the chain has no active. Such a vbucket is lost, and other checks protect
-// its old copies.
+//   - If the active is good, nothing is protected.
+//   - If the chain has no active, nothing is protected. Such a vbucket is lost, and other checks
+//     protect its old copies.
+//   - If the active is unreadable and the chain has no good copy, every copy in the chain is
+//     protected. Even a good copy outside the chain can't replace them, because it lacks the newer
+//     documents.
+//   - If there are good copies, those are protected.
+//   - Otherwise all copies in the chain and in the finding are protected.
 func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	_, isKnown := f.Copies[node]
 	switch {
@@ -154,18 +163,20 @@ func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	return isKnown || chain.Contains(node)
 }
 
-// Outside returns the nodes whose protected copies have left the chain.
+// Outside returns the nodes that have left the chain, but whose copies must be kept because they
+// may be better than the active: see [Finding.Protects].
 func (f Finding) Outside(chain vbmap.Chain) []string {
 	return lists.Keep(lists.Exclude(f.nodes(), chain...), func(node string) bool { return f.Protects(node, chain) })
 }
 
-// Shielded takes a chain whose active the janitor has had to promote, whether that copy is good or
-// not. It returns the chain to use instead, which may have one replica fewer.
+// Shielded is called when the janitor has had to promote a copy, even though that copy may be in
+// doubt. It takes the new chain, and returns the chain to use instead, which may have one replica
+// fewer.
 //
 // An active whose documents expire too early deletes them from its replicas too. If the promoted
-// copy may do that, Shielded removes one protected replica of another variant from the chain, so
-// that this replica keeps the documents. It returns the chain unchanged if a protected copy is
-// already outside the chain.
+// copy may do that, Shielded takes one replica out of the chain, so that this replica keeps the
+// documents. It chooses a replica that differs from the active, and may be better: see
+// [Finding.Protects]. If such a better copy is already outside the chain, the chain stays as it is.
 func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
 	mayExpireEarly := f.Kind == cluster.DiffersExpiry || f.Copies[chain.Active()].Expires != 0
 	if !mayExpireEarly || len(f.Outside(chain)) > 0 {
@@ -180,7 +191,9 @@ func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
 }
 
 // MayBuild reports whether a new copy may be built on a node, from the active of the given chain.
-// That is not allowed if the active is unreadable, or if it would overwrite a protected copy.
+// That is not allowed if the active is unreadable. Nor is it allowed if the node already has a copy
+// that may be better than the active, because that copy would be overwritten: see
+// [Finding.Protects].
 func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 	return !f.IsUnreadable(chain.Active()) && !f.Protects(node, chain)
 }
@@ -204,9 +217,9 @@ func (f Finding) Allows(old, new vbmap.Chain) bool {
 }
 
 // closest returns a chain that the finding allows, and that is as close as possible to the wanted
-// chain. It keeps the active and the protected copies of the old chain. It fills the other slots
-// first with nodes from the wanted chain, then with nodes from the old chain, and then with the
-// spare nodes.
+// chain. It keeps the old chain's active, and any of its replicas that may be better than the
+// active (see [Finding.Protects]). It fills the other slots first with nodes from the wanted chain,
+// then with nodes from the old chain, and then with the spare nodes.
 func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 	fixed := lists.Union(old[:1], lists.Keep(old.Members(), func(node string) bool { return f.Protects(node, old) }))
 	possible := lists.Keep(lists.Union(wanted.Members(), old.Members(), spare), func(node string) bool {
@@ -239,9 +252,9 @@ func (b Bucket) Open() []uint16 {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool { return !b[vb].IsOpen() })
 }
 
-// Needing returns the vbuckets with an open finding that can't do without one of the given nodes. A
-// vbucket needs a node if the node has its active according to the given map, or has a protected
-// copy.
+// Needing returns the vbuckets whose copies are in doubt, and that can't do without one of the
+// given nodes. Such a vbucket needs the node that has its active in the given map. It also needs
+// any node whose copy may be better than the active: see [Finding.Protects].
 func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		isNeeded := func(node string) bool { return node == chains[vb].Active() || b[vb].Protects(node, chains[vb]) }
@@ -250,9 +263,11 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 }
 
 // WithoutIntactCopy returns the vbuckets for which an old copy on the given node could be the only
-// intact one. A vbucket qualifies if its active is unreadable, no good copy is known, and its
-// finding doesn't mention the node. The last condition means that nobody has checked whether the
-// node has a copy.
+// intact one. A vbucket qualifies if all of these hold:
+//
+//   - Its active is unreadable.
+//   - No other copy is known that is readable and not in doubt.
+//   - Its finding doesn't mention the node, so nobody has checked whether the node has a copy.
 func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)

@@ -90,9 +90,10 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// If the active equals a copy that is known to be right, the active is right too. That doesn't
-	// follow while a protected copy is outside the chain: a wrong active may have spoiled the right
-	// replica and so made the two equal, and then only the copy outside the chain is still right.
+	// If the active equals a replica that is known to have the correct documents, the active has them
+	// too. That doesn't follow if hasRival is set, which means that a possibly better copy is outside
+	// the chain. A faulty active may then have spoiled the correct replica and so made the two equal,
+	// in which case only the copy outside the chain is still correct.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
@@ -121,10 +122,12 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 }
 
 // WithOldCopies returns the finding after old copies of the vbucket have turned up on the given
-// nodes, outside the chain. If the active is unreadable and the chain has no good copy, it adds the
-// old copies to the finding, which protects them. The old copies may have the documents that the
-// active can't read. The finding doesn't know them yet, because their nodes couldn't be asked when
-// it was made. In all other cases the finding is unchanged.
+// nodes, outside the chain. The finding doesn't know these copies yet, because their nodes couldn't
+// be asked when it was made.
+//
+// The old copies only matter if the active is unreadable, and the chain has no readable copy that
+// is beyond doubt. They may then have the documents that the active can't read. So they are added
+// to the finding, which keeps them from being deleted. In all other cases the finding is unchanged.
 func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	if !f.IsUnreadable(chain.Active()) || f.Keep(chain) != "" {
 		return f
@@ -141,9 +144,9 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 // WithNewCopies returns the finding after new replicas in the given chain have received their
 // documents. The function hasData reports whether a node's copy has received any.
 //
-// If the active is readable but not good, the new replicas are recorded as being of the active's
-// variant, until they are compared. Without that record, they would count as good once the active
-// had left the chain, although they were built from it.
+// If the active is readable but may have wrong documents, the new replicas may have them too. So
+// they are recorded as equal to the active, until they are compared. Without that record, they
+// would no longer be in doubt once the active had left the chain, although they were built from it.
 func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool) Finding {
 	source, isKnown := f.Copies[chain.Active()]
 	if !isKnown || source.Unreadable || f.IsGood(chain.Active()) {
@@ -157,8 +160,8 @@ func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool
 }
 
 // Without returns the finding after some copies have been deleted. The function isGone reports
-// whether a node's copy is among them. The result isLoss means that the right copy may have been
-// deleted, because none of the remaining copies is good.
+// whether a node's copy is among them. The result isLoss means that the only copy with the correct
+// documents may have been deleted, because all remaining copies are unreadable or in doubt.
 func (f Finding) Without(chain vbmap.Chain, isGone func(node string) bool) (_ Finding, isLoss bool) {
 	gone := lists.Keep(f.nodes(), isGone)
 	isLoss = len(gone) > 0 && !slices.ContainsFunc(lists.Exclude(f.nodes(), gone...), f.IsGood)
@@ -186,10 +189,14 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	return f.in(chain)
 }
 
-// The method named in returns the finding as it applies to a vbucket with the given chain. It ends
-// the finding if all copies are good, or if the active is good and no bad copy is left in the
-// chain. The bad copies outside the chain then become obsolete. It also sets Recheck if the finding
-// is open, and the chain has a copy that the finding doesn't list.
+// The method named in returns the finding as it applies to a vbucket with the given chain. A copy
+// is called bad if it is unreadable or in doubt: see [Finding.IsGood].
+//
+// The finding ends if there is no bad copy, or if the active is good and all bad copies are outside
+// the chain. In the second case, the bad copies are listed in Obsolete.
+//
+// If there are bad copies, and the chain has a copy that the finding doesn't list, that copy has
+// yet to be compared. So the method then sets Recheck.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)

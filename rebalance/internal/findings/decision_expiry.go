@@ -32,10 +32,13 @@ func (e *Evidence) ExpiresEarly(node string, at int64) {
 	e.expires[node] = earliest(e.expires[node], at)
 }
 
-// expiry returns the new value of [Copy].Expires for a node whose copy took part in the comparison
-// that e describes. The comparison may have left out another copy that the finding lists, and that
-// other copy may be the one in which documents live longer. In that case the comparison can't show
-// that the node's early expiry is gone, so the earlier value still counts.
+// expiry returns the new value of [Copy].Expires for a node: the first time at which a document
+// expires in the node's copy although it lives longer in another. The node's copy must have taken
+// part in the comparison that e describes.
+//
+// The comparison usually replaces the previous value. But if it has left out one of the finding's
+// copies, that may be the very copy in which the documents live longer. The comparison then can't
+// show that the problem is gone, so the previous value still counts.
 func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	expires := e.expires[node]
 	if len(e.Differing) > 1 { // a replica may share the expiry in which the active differs from another
@@ -52,9 +55,12 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 }
 
 // The method named at returns the finding with the fields Due and Reported updated for the given
-// time. The result isLoss means that the time of an early expiry has come, and that this loss has
-// not been reported yet. That expiry may be on the active of the given chain, or on the copy that
-// was the active at the previous call.
+// time.
+//
+// The result isLoss means that a possible loss has to be reported now: the time has come at which
+// an active expires a document that lives longer in another copy, and that hasn't been reported
+// yet. The active in question is either that of the given chain, or the copy that was active at the
+// previous call.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
 	before := f.Due
 	f.Due = 0

@@ -14,15 +14,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Keep returns the node whose copy an operator should keep: the first node of the given chain that
-// has a good copy. It returns "" if the chain has no good copy.
+// Keep returns the node whose copy an operator should keep: the first node of the given chain whose
+// copy is readable and not in doubt (see [Finding.IsGood]). It returns "" if the chain has no such
+// copy.
 func (f Finding) Keep(chain vbmap.Chain) string {
 	return cmp.Or(lists.Keep(chain.Members(), f.IsGood)...)
 }
 
 // substitute returns a node of the given chain whose copy could be kept in place of the given
-// node's copy. It prefers a good copy, and otherwise takes a readable copy of the same variant as
-// the given node's. It returns "" if there is neither.
+// node's copy. It prefers a copy that is beyond doubt: see [Finding.Keep]. Otherwise it takes a
+// readable copy that isn't known to differ from the given node's. It returns "" if there is
+// neither.
 func (f Finding) substitute(node string, chain vbmap.Chain) string {
 	isAlike := func(other string) bool {
 		return f.Copies[other].Variant == f.Copies[node].Variant && !f.IsUnreadable(other)
@@ -77,9 +79,10 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		keep := b[vb].Keep(doc.Map[vb])
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
-	// A keep-copy command names one node, which must have a copy of every vbucket in the command.
-	// So if the vbuckets without a good copy aren't all on the same nodes, no single command will
-	// do.
+	// For the vbuckets in which no copy is known to be correct, the operator has to choose a node.
+	// The advice has one keep-copy command for all of them, and the node in that command must have a
+	// copy of each. So if these vbuckets aren't all on the same nodes, refer to the detailed advice
+	// instead.
 	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
 	undecided := byKeep[""]
 	for _, vb := range undecided {
@@ -97,8 +100,8 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 	return "run " + strings.Join(commands, ", and then ")
 }
 
-// Promoted returns the warning for a failover that has promoted copies that aren't good. The
-// argument vbs lists the affected vbuckets.
+// Promoted returns the warning for a failover that has promoted copies that are unreadable, or may
+// have wrong documents. The argument vbs lists the affected vbuckets.
 func Promoted(vbs []uint16) string {
 	return fmt.Sprintf("the new active of vb %s is unreadable, or differs from a copy that may be right",
 		strings.Join(lists.Ranges(vbs), ", "))
@@ -123,13 +126,13 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	return strings.Join(costs, ", and ")
 }
 
-// Avoidable checks an operator's choice to keep the given node's copies of the vbuckets in vbs. It
-// refuses the vbuckets in which that copy is unreadable although the chain has a better copy,
-// because the loss of documents is avoidable there. It returns those vbuckets, and an error that
-// names the better copy of the first one.
+// Avoidable checks whether an operator's choice of copies would lose documents needlessly. The
+// operator wants to keep the given node's copies of the vbuckets in vbs. That choice is refused for
+// each vbucket in which the node's copy is unreadable although the chain has a better copy.
+// Avoidable returns the refused vbuckets, and an error that names the better copy of the first one.
 //
-// A replica doesn't count as a better copy if it doesn't answer or lacks changes, according to the
-// report that is passed in. The operator couldn't choose to keep such a replica anyway.
+// A replica doesn't count as a better copy if the given report says that it doesn't answer or lacks
+// changes. The operator couldn't choose to keep such a replica anyway.
 func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
 	outOfSync := map[uint16][]string{}
 	for _, d := range report.Differences {

@@ -216,9 +216,9 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	return nil
 }
 
-// reportExpiries reports a possible loss for the vbuckets whose early expiries have become due, and
-// records in b that it has done so. If the report fails, b stays as it is, so that the next update
-// tries again.
+// reportExpiries reports a possible loss for each vbucket whose active may by now have expired
+// documents that live longer in another copy. It records in b that it has done so. If the report
+// fails, b stays as it is, so that the next update tries again.
 func (r *Records) reportExpiries(ctx context.Context, doc store.BucketDoc, b Bucket) {
 	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "documents may have expired earlier on the active than in another copy"}
 	next := Bucket{}

@@ -37,17 +37,17 @@ const (
 // Answer is the leader's answer to the request with the same ID.
 type Answer struct {
 	ID string `json:"id"`
-	// Final means that the leader has finished with the request. The engine may then stop, unless
-	// the call asks for permission and Problem is set. Answers that aren't final only show that a
-	// leader is working on the request.
+	// Final means that the leader has finished with the request, and the engine may stop. The
+	// exception is a request of the kind [Permission] whose answer has a Problem: that is a refusal.
+	// Answers that aren't final only show that a leader is working on the request.
 	Final bool `json:"final,omitempty"`
 	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
 	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
-	// Kind repeats the kind of the request. It is empty if the leader or the agent is older than
-	// 1.1, because such a release treats every stop as certain.
+	// Kind repeats the kind of the request. It is empty if the leader or the agent is older than 1.1.
+	// Such a release knows no kinds, and assumes that the engine stops whatever the answer is.
 	Kind Kind `json:"kind,omitempty"`
 }
 
@@ -68,9 +68,9 @@ type Call struct {
 	Kind      Kind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
-	// OnUnchecked is called once if the call asks for permission, but the leader or the agent is
-	// too old to know that kind of stop. The node then hands over as for a certain stop, and nobody
-	// checks whether the cluster can spare the machine.
+	// OnUnchecked is called once if the call's kind is [Permission], but the leader or the agent is
+	// too old to know that kind. The leader then assumes that the engine stops whatever the answer
+	// is. So the node hands over, but nobody checks whether the cluster can spare the machine.
 	OnUnchecked func()
 	// AgentDone is a channel that is closed when the agent stops. The call then fails, because no
 	// answer can arrive.
@@ -80,9 +80,9 @@ type Call struct {
 // Ask asks the leader to move the node's actives away, and waits for the final answer. An error
 // says why the handover is incomplete, or why the engine shouldn't stop now.
 //
-// Calls that overlap share one handover. The exception is a call for permission, which fails if a
-// call of another kind is under way. The request of a call for permission also ends if the calling
-// process dies.
+// Calls of Ask that overlap share one handover. A call of the kind [Permission], which only stops
+// the engine if the leader agrees, is special in two ways. It fails if a call of another kind is
+// under way. And its request ends if the calling process dies.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
@@ -113,8 +113,8 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	w.own.Deadline = time.Now()
 	unended := put(box, RequestFile, w.own)
 	if err == nil {
-		// A failure of that write doesn't matter now. The final answer ends the request too, and
-		// the node has already left its buckets.
+		// The call has succeeded, so it doesn't matter if the new deadline couldn't be written. The
+		// leader's final answer ends the request too, and the node has already left its buckets.
 		return nil
 	}
 	return errors.Join(err, unended)
@@ -123,9 +123,11 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission. " +
 	"Ask again once the engine is back")
 
-// yieldsTo reports whether c has to fail because of another call's request. That is so if c asks
-// for permission and the other request doesn't. The other stop may happen whatever the answer is,
-// so c must not hold it up. Nor must c mistake the answer to that other stop for a permission.
+// yieldsTo reports whether the call c has to fail because another call has made the given request.
+// That is so if c's kind is [Permission], and the request is of another kind.
+//
+// The other caller may stop the engine whatever the leader answers, so c must not delay that
+// caller's handover. Nor must c mistake the leader's answer to that caller for its own permission.
 func (c Call) yieldsTo(other Stop) bool {
 	return c.Kind == Permission && other.ID != "" && other.Kind != c.Kind
 }
@@ -209,8 +211,9 @@ func (c Call) wayOut(text string) string {
 }
 
 // read checks the mailbox for a new answer, and records it in w. The argument id identifies the
-// request that is in the mailbox now, which differs from the call's own request if an overlapping
-// call has replaced that. An answer to either request counts.
+// request that is in the mailbox now. That is usually w's own request, but an overlapping call may
+// have replaced it. Overlapping calls share one handover, so read accepts an answer to w's request
+// as well as an answer to the replacement.
 func (w *waiter) read(id string) {
 	next := get[delivery](w.box, AnswerFile)
 	isNew := (next.ID == id || next.ID == w.own.ID) && (next.Final || !next.At.Equal(w.last.At))

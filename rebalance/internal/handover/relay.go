@@ -29,8 +29,9 @@ func NewRelay(folder string) *Relay {
 }
 
 // EngineConnected must be called when the agent has opened a new connection to its engine. A new
-// connection means that the engine has been restarted, so [Relay.Mark] stops reporting any request
-// whose call has already ended. r may be nil.
+// connection means that the engine has been restarted, so any stop that was requested and answered
+// before then is over. From now on, [Relay.Mark] only reports a request if its caller was still
+// waiting at this time, or made it later. r may be nil.
 func (r *Relay) EngineConnected() {
 	if r != nil {
 		r.connected.Store(time.Now().UnixNano())
@@ -41,9 +42,10 @@ func (r *Relay) EngineConnected() {
 // thread.
 const maxReaders = 16
 
-// Mark returns the stop that the agent should report to the leader, or the zero value if there is
-// none. A stop is still reported after its call has ended: until the engine has restarted, but at
-// most for [Expiry]. r may be nil.
+// Mark returns the request to stop the engine that the agent should report to the leader, or the
+// zero value if there is none. The engine only stops after [Call.Ask] has returned, so the request
+// is still reported after that: until the engine has restarted, but at most for [Expiry]. r may be
+// nil.
 func (r *Relay) Mark() (none Stop) {
 	if r == nil {
 		return none
@@ -61,9 +63,10 @@ func (r *Relay) Mark() (none Stop) {
 	return asked.Stop
 }
 
-// pending returns the latest request, if any. If the request has got its final answer, the returned
-// deadline is the time of that answer. The caller usually moves the deadline itself, but it may
-// have been killed before it could.
+// pending returns the latest request, if any. If the request has got its final answer, pending
+// changes the returned deadline to the time of that answer, to show that the request has ended.
+// [Call.Ask] normally writes such a deadline into the request when it returns, but its process may
+// have been killed before then.
 func pending(box Mailbox) request {
 	asked := get[request](box, RequestFile)
 	if asked.ID == "" {

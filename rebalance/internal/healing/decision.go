@@ -59,7 +59,8 @@ type decision struct {
 	// returns has the state of each pending return.
 	returns []plannedReturn
 
-	// releases are the final answers to send now to nodes that have asked to stop.
+	// releases are the leader's final answers to nodes that have asked to stop their engines. They
+	// are to be sent now.
 	releases []release
 	// awaitsStop means that a stop is under way, so no step may start except those of a handover.
 	awaitsStop bool
@@ -69,10 +70,13 @@ type decision struct {
 	// stopsRebalance means that any running rebalance has to be interrupted, even if an operator
 	// has started it.
 	stopsRebalance bool
-	// turns names the nodes that have the turn to stop in this decision. These are the node whose
-	// handover is about to take a step, and any node that took the turn earlier by asking for
-	// permission to stop. All other stopping nodes wait for the nodes in this list. The next
-	// snapshot also uses the list: see [facts.hasTurn].
+	// turns names the nodes that may go ahead with their stop now. Nodes stop one after another, so
+	// all other stopping nodes wait for the nodes in this list. A node is listed in two cases:
+	//
+	//   - Its handover is about to take a step.
+	//   - It has asked for permission to stop, and its handover has begun earlier.
+	//
+	// The next snapshot also uses the list: see [facts.hasTurn].
 	turns []string
 	// queued has, by node, the reason why the node's stop is waiting. The reason is sent to the
 	// caller.
@@ -80,8 +84,8 @@ type decision struct {
 
 	// result is the answer to [Service.Reconcile]. It is only set if the facts have a goal.
 	result cluster.Reconciliation
-	// isBalanced means that the data is already where the goal wants it. It is false if there is no
-	// goal.
+	// isBalanced means that the data is already on the nodes that the caller of [Service.Reconcile]
+	// wants the cluster to have. It is false if the decision isn't made for such a call.
 	isBalanced bool
 }
 
@@ -97,7 +101,8 @@ const (
 	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
-	// These steps are only taken towards a goal.
+	// These steps are only taken for a call of [Service.Reconcile], to bring the cluster closer to
+	// the nodes that the caller wants.
 	followStep    kind = "change of address"
 	announceStep  kind = "announcement of new addresses"
 	failoverStep  kind = "failover"

@@ -16,9 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file chooses the next step for each marked node, or releases the node. "One reboot, from
-// start to end" in the package documentation describes the steps, and "Clean stops" explains the
-// terms.
+// This file handles the nodes that have asked to stop their engines. For each of them, it chooses
+// the next step of the handover, or gives the node its final answer. "One reboot, from start to
+// end" in the package documentation describes the steps, and "Clean stops" explains the terms.
 
 const (
 	// mapPollTime is how long clients get to fetch the map without the node. SDKs poll every 2.5 s.
@@ -26,15 +26,17 @@ const (
 	// releaseTime is the time before a stop's deadline that is reserved for sending the final
 	// answer.
 	releaseTime = time.Second
-	// windDownTime is the time before a stop's deadline at which the moves are interrupted, or no
-	// longer begin. It leaves time for the last moves to end, and for the failover, mapPollTime and
-	// the final answer.
+	// windDownTime is how long before a stop's deadline the node stops moving its actives to other
+	// nodes. Running moves are then interrupted, and no new ones begin. That leaves time for the last
+	// moves to end, for the node's failover, for clients to fetch the new map, and for the final
+	// answer.
 	windDownTime = 8 * time.Second
 )
 
-// turnOutcome says whether a node keeps its turn to stop once it has been given its final answer.
-// The turn is recorded in the store as the node's stored stop, so giving the answer also updates
-// that record.
+// turnOutcome says whether a node still counts as stopping once it has got its final answer. Nodes
+// stop one at a time, so while it does, the node has the turn, and other stops wait for it. The
+// store records that as a [catalog.CleanStop], which is called the stored stop, so giving the
+// answer also updates that record.
 type turnOutcome int
 
 const (
@@ -43,19 +45,20 @@ const (
 	turnUnused                     // the call never had the turn, so the store isn't changed
 )
 
-// release is the final answer to a marked node.
+// release is the leader's final answer to a node that has asked to stop its engine.
 type release struct {
 	node node
 	// problem says why the node hasn't left all its buckets, or why it shouldn't stop. It is nil if
-	// the call has succeeded.
+	// the handover has succeeded, and the engine may stop.
 	problem error
 	turn    turnOutcome
-	// isRepeated means that the call has been answered before, perhaps by another leader. Its
-	// problem is then not recorded as an incident again.
+	// isRepeated means that this request to stop has been answered before, perhaps by another leader.
+	// If the answer has a problem, that problem is then not recorded as an incident again.
 	isRepeated bool
 }
 
-// record updates the node's stored stop, and reports a problem as an incident.
+// record applies the answer to h. Depending on r.turn, it records that the node is stopping,
+// deletes that record, or leaves it alone. If the answer has a problem, it also adds an incident.
 func (r release) record(h *catalog.Healing, at time.Time) {
 	switch r.turn {
 	case turnKept:
@@ -75,8 +78,9 @@ func handsOver(s cluster.AutoFailoverSettings) bool {
 
 var errNoTime = errors.New("the deadline is too close")
 
-// offerHandover advances the stops of all marked nodes. The stop with the earliest deadline is
-// considered first, so it gets the turn if the turn is free.
+// offerHandover advances the handover of each node that has asked to stop. Only one node may hand
+// over at a time. The node with the earliest deadline is considered first, so it goes ahead unless
+// another node has already begun.
 func (d *decision) offerHandover() {
 	for _, n := range d.Marked {
 		if n.asksPermission() && d.memory.stops[n.Name].hasTurn() {
@@ -89,7 +93,8 @@ func (d *decision) offerHandover() {
 	}
 }
 
-// advanceStop offers the next step for a marked node, lets it wait, or releases it.
+// advanceStop decides what happens next for a node that has asked to stop. It offers the next step
+// of the node's handover, lets the node wait, or gives it its final answer.
 func (d *decision) advanceStop(n node, progress *stopProgress) {
 	if n.asksPermission() && !progress.phase.isDecided() {
 		d.advancePermission(n, progress)
@@ -103,8 +108,9 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		mustAbort := d.handoverRefusal(n) != nil || !hasTime
 		d.awaitStep(mustAbort)
 	case stopPersisting:
-		// The wait for the disks has a timeout, but that timeout may be too long for this call,
-		// because an earlier call with a later deadline may have begun the wait.
+		// Interrupt the wait for the other nodes' disks if it can no longer lead to a favourable
+		// answer, for example because time is short. The step has a timeout of its own, but that may be
+		// too long: the step may have been begun for an earlier request with a later deadline.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
@@ -139,9 +145,9 @@ func (d *decision) awaitStep(mustAbort bool) {
 	}
 }
 
-// mayBeSpared reports whether n needs a verdict on whether it may stop, and can still get a
-// favourable one. That requires that there is no objection to the stop, and that there is time to
-// wait for the other nodes' disks.
+// mayBeSpared reports whether n's caller wants to know if the cluster can spare the machine, and
+// the answer can still be yes. For that, [decision.objection] must find nothing against the stop,
+// and there must be time left to wait until the other nodes have written their changes to disk.
 func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
 	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
@@ -159,11 +165,13 @@ func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
 
 func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.Sub(f.At) }
 
-// awaitTurn handles a certain or advisory stop whose moves aren't running. It begins the handover
-// if it can. Otherwise it lets the stop wait, or releases the node if no handover is possible.
+// awaitTurn handles a node that may stop whatever the leader answers, and whose actives aren't
+// being moved at the moment. It begins the node's handover if it can. Otherwise it lets the node
+// wait, or gives it its final answer if no handover is possible.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	refusal := d.handoverRefusal(n)
-	// If handovers were turned off while moves are running, the node has to wait for those moves.
+	// If handovers are turned off, the node normally gets its answer at once. But if they were turned
+	// off while a handover is moving actives, the node has to wait for those moves to end.
 	areHandoversOff := !handsOver(d.Settings) && d.Run != rebalancer.Handover
 	switch {
 	case areHandoversOff, !d.takesPart(n.Name):
@@ -200,9 +208,13 @@ func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	return nil
 }
 
-// offerLeave offers the step that follows the moves of a certain or advisory stop. That is the
-// failover, or first the wait for the disks if the stop needs a verdict. If the node can't leave
-// any bucket, the stop is declined.
+// offerLeave offers the step that follows once a node's actives have been moved. It is only for
+// nodes that may stop whatever the leader answers.
+//
+// That step is normally the node's failover. But if the answer has to say whether the cluster can
+// spare the machine, the other nodes must first write their changes to disk, so the wait for that
+// comes first. If the node can't leave any bucket, it gets its final answer instead, with the
+// reason.
 func (d *decision) offerLeave(n node, progress *stopProgress) {
 	refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n))
 	switch {
@@ -215,8 +227,9 @@ func (d *decision) offerLeave(n node, progress *stopProgress) {
 	}
 }
 
-// offerInTurn gives the turn to the step's node, and offers the step once all automatic steps have
-// ended. It also interrupts any running rebalance, which would fail anyway once the node is gone.
+// offerInTurn offers a step of a node's handover, and makes all other stopping nodes wait for this
+// node. The step is only offered once all running automatic steps have ended. offerInTurn also
+// interrupts any running rebalance, which would fail anyway once the node is gone.
 func (d *decision) offerInTurn(s *step) {
 	d.turns = append(d.turns, s.nodes[0])
 	d.stopsRebalance = true
@@ -225,8 +238,10 @@ func (d *decision) offerInTurn(s *step) {
 	}
 }
 
-// decline releases a node that has to stay in its buckets. It first waits for any automatic moves
-// to end, because a stop in the middle of a takeover would leave the vbucket without an active.
+// decline gives a stopping node the final answer that it has to stay in its buckets. The engine may
+// stop as soon as it has that answer, and a stop in the middle of a takeover would leave the
+// vbucket without an active. So decline first interrupts any automatic moves, and only answers once
+// they have ended.
 func (d *decision) decline(n node, why error) {
 	if d.makeWay() {
 		d.release(n, why)
@@ -246,9 +261,9 @@ func (d *decision) stopsRun() bool {
 	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
-// takesPart reports whether a node may have anything to hand over. That is the case if the node is
-// an active member that a bucket depends on, or if a running return is about to make it such a
-// member.
+// takesPart reports whether a stopping node may have anything to hand over. That is the case if the
+// node is an active member that a bucket depends on. It is also the case while the manager is
+// adding the node back after a failover, because the node is then about to get vbuckets.
 func (d *decision) takesPart(name string) bool {
 	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
 	return isActiveInABucket || d.memory.isRunning(returnStep, name)
@@ -263,11 +278,12 @@ func (d *decision) isHealing() bool {
 	return d.Run.Automatic() || slices.ContainsFunc(slices.Collect(maps.Keys(d.memory.running)), kind.isAutomatic)
 }
 
-// release gives a node its final answer. If the node is still in some buckets, the answer has a
-// problem, and the argument why is its reason: see [facts.whyStillInBuckets].
+// release gives a stopping node its final answer. If the node is still in some buckets, the answer
+// reports that as a problem, with the argument why as the reason: see [facts.whyStillInBuckets].
 //
-// The node keeps the turn if it has handed over anything, has nothing to hand over, or is being
-// stopped by systemd.
+// Afterwards the node normally still counts as stopping, so that it gets time to restart, and other
+// stops wait for it. That applies if it has handed over anything, has nothing to hand over, or is
+// being stopped by systemd.
 func (d *decision) release(n node, why error) {
 	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
 	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
@@ -299,25 +315,28 @@ func (f *facts) whyStillInBuckets(name string, why error) error {
 // isUnchecked reports whether this manager has yet to find out the node's state.
 func (n node) isUnchecked() bool { return n.State == cluster.NodeUnknown && n.Problem == "" }
 
-// hasAnnouncedStop reports whether a node has a mark, and its engine hasn't gone away yet.
+// hasAnnouncedStop reports whether a node's agent reports a request to stop the engine, and the
+// engine hasn't gone away yet.
 func (n node) hasAnnouncedStop() bool { return n.Machine.Stop.ID != "" && !n.Gone() }
 
-// isStopping reports whether a node has announced a stop, or is in its restart window.
+// isStopping reports whether a node has asked to stop its engine, or was recorded in the store as
+// stopping less than [restartTime] ago.
 func (n node) isStopping() bool { return n.InRestartWindow || n.hasAnnouncedStop() }
 
-// hasRestarted reports whether a node's engine is running, and its agent reports no mark. For a
-// node that was stopping, that means that the engine has restarted, or that the stop was called
-// off.
+// hasRestarted reports whether a node's engine is running, and its agent reports no request to stop
+// it. For a node that was stopping, that means that the engine has restarted, or that the stop was
+// called off.
 func (n node) hasRestarted() bool {
 	isEngineRunning := n.State == cluster.NodeUp || n.Starting()
 	reportsNoMark := n.Machine.Reported && n.Machine.Stop.ID == ""
 	return isEngineRunning && reportsNoMark
 }
 
-// stopChanges compares the stored stops with the nodes. The result begun names the nodes whose
-// engines were shut down cleanly without a stored stop, usually because nobody asked for a
-// handover. Their stops have to be stored now. The result over names the nodes whose stored stops
-// can be deleted.
+// stopChanges finds out how the store's list of stopping nodes (f.Stops) has to change.
+//
+// The result begun names the nodes to add. Their engines were shut down cleanly but aren't listed,
+// usually because nobody asked for a handover. The result over names the nodes to delete, because
+// they are back, or are no longer expected back.
 func (f *facts) stopChanges() (begun, over []string) {
 	for _, s := range f.Stops {
 		n := f.member(s.Node)

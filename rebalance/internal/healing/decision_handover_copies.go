@@ -92,8 +92,9 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 }
 
 // successors chooses a replica to take over each of a node's actives in a bucket, and spreads the
-// actives evenly over the other nodes. It skips a vbucket if each of its replicas is on a full
-// node, or is in doubt because of a finding.
+// actives evenly over the other nodes. A replica can't take over if its node is full, or if a
+// comparison of the copies has shown that it is unreadable or may have wrong documents. A vbucket
+// that has no other replica is skipped.
 func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
 	shares := map[string][]uint16{}

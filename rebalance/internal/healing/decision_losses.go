@@ -39,9 +39,9 @@ type lossOn struct {
 //
 // A node is assumed to have the writes, unless one of these facts rules that out:
 //
-//   - While the loss was already on record, the node was in the map and had no diverged copy. An
-//     automatic failover stores this fact in the node's pending return. For other nodes,
-//     [facts.observeCopies] notices it.
+//   - At some time after the loss was recorded, the node was in the map and had no diverged copy,
+//     so it had nothing that the other copies lacked. An automatic failover notes this in the
+//     node's [catalog.PendingReturn]. For other nodes, [facts.observeCopies] notices it.
 //   - The node's copies of the bucket are proved to be gone.
 //   - The node has been added back, and the lost writes were made after its failover.
 func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bool {
@@ -57,7 +57,9 @@ func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bo
 	}
 }
 
-// observeCopies updates f.Unrelated and f.Rejoining from the goal's status.
+// observeCopies works out which members can't have the writes that a bucket has lost, and which
+// members may still have old copies. It updates f.Unrelated and f.Rejoining. It needs the cluster's
+// status, which is only available in f.Goal, during a call of [Service.Reconcile].
 func (f *facts) observeCopies() {
 	unrelated, rejoining := map[lossOn]bool{}, map[string]bool{}
 	for _, n := range f.Goal.members {
@@ -76,8 +78,9 @@ func (f *facts) observeCopies() {
 				case isKnown:
 					unrelated[key] = before || isCompared
 				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
-					// A loss that was found while the status was being read is left to the next
-					// status, because this status may have the map from before the loss.
+					// This loss is new to us, and was found before the status was read, so the status shows
+					// whether the node may have the lost writes. A loss that was found later gets no entry
+					// until the next status, because this one may have the map from before the loss.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}
@@ -123,7 +126,9 @@ func (f *facts) conflictIn(doc store.BucketDoc) error {
 	return nil
 }
 
-// damageIn returns why a node can't return to a bucket without an operator's decision, or nil.
+// damageIn returns why a failed-over node can't get its vbuckets of a bucket back without an
+// operator's decision, or nil. For example, the bucket may have lost vbuckets, or may have lost
+// writes that the node still has.
 func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p.Node, doc.Name, loss) }
 	err := f.damage(doc)
@@ -141,11 +146,13 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	return err
 }
 
-// damageAfterHandover is [facts.damageIn] for a node that has handed over. Such a node may rejoin a
-// bucket even if the bucket has lost vbuckets or writes, because the node's copies may contain the
-// lost data. Once the node has rejoined, the janitor uses its copies for the lost vbuckets, and
-// keeps any copies that contain writes that the bucket has lost. Only the damage that remains after
-// that needs an operator.
+// damageAfterHandover is [facts.damageIn] for a node that was failed over as part of a handover,
+// before a planned stop.
+//
+// Such a node may rejoin a bucket even if the bucket has lost vbuckets or writes meanwhile, because
+// the node's copies may contain the lost data. Once the node has rejoined, the janitor restores the
+// lost vbuckets from its copies. The janitor also keeps any of its copies that contain lost writes.
+// An operator is only needed if there is still damage after that.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

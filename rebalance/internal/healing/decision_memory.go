@@ -34,8 +34,9 @@ type memory struct {
 	// Invariant: after [memory.observe], there is exactly one entry for each node in the snapshot's
 	// field Marked.
 	stops map[string]*stopProgress
-	// membersChanged is when this manager last noticed a change of the members. Calls for
-	// permission wait for [quietTime] after that time.
+	// membersChanged is when this manager last noticed a change of the members. Such a change
+	// suggests that machines are being replaced, so for [quietTime] after it, nodes that ask for
+	// permission to stop have to wait.
 	membersChanged time.Time
 	// situation is a fingerprint of the members and the goal. When it changes, a step towards the
 	// goal that has failed before may now succeed, so the backoffs of those steps are forgotten.
@@ -77,7 +78,8 @@ type failure struct {
 	round
 }
 
-// round lists the copies and buckets that have failed since the last complete attempt began.
+// round lists the copies and buckets that have failed since a step was last attempted in full. The
+// step is retried at once without them, and those retries belong to the same round: see [failure].
 type round struct {
 	copies  []planner.Copy
 	buckets []string
@@ -110,8 +112,11 @@ func doubled(delay time.Duration, times int, maxDelay time.Duration) time.Durati
 	return delay
 }
 
-// nextAttempt returns the next attempt at a step. That is the step without the copies and buckets
-// that have failed in this round, if that leaves anything to do. Otherwise it is the complete step.
+// nextAttempt returns the step to try next for the given subject. If some copies or buckets have
+// failed since the step was last attempted in full, the result leaves them out, so that they don't
+// hold up the rest. If that leaves nothing to do, or nothing has failed, the result is the full
+// step.
+//
 // The function build makes a step that leaves out the given failures, or returns nil if nothing is
 // left.
 func (m *memory) nextAttempt(of subject, build func(failed round) *step) *step {
@@ -188,9 +193,10 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	}
 }
 
-// warmUpError means that a step has failed while a node was loading its copies. A step only gets
-// one chance to interrupt a running rebuild. This failure comes before the step has used that
-// chance, so the step's retry may still interrupt the rebuild.
+// warmUpError means that a step has failed while a node was loading its copies from disk. The retry
+// of a failed step normally may not interrupt a running rebuild of replicas, because the first
+// attempt has already done so. But loading the copies comes before that interruption, so after this
+// error the retry may still interrupt the rebuild.
 type warmUpError struct{ error }
 
 func (e warmUpError) Unwrap() error { return e.error }

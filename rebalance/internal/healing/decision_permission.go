@@ -21,34 +21,39 @@ import (
 // terms.
 
 const (
-	// quietTime is how long calls for permission keep waiting after the members have changed,
-	// because a replacement of machines may be under way. The command of release 1.1 doesn't record
-	// its replacements, and the cluster can look whole between two steps of a replacement.
+	// quietTime is how long a node that asks for permission to stop has to wait after the members
+	// have changed. Such a change suggests that machines are being replaced, and the cluster can look
+	// whole between two steps of a replacement. A replacement is normally recorded in the store, but
+	// the shearpin command of release 1.1 doesn't do that.
 	quietTime = time.Minute
-	// longestReplacement is how long a replacement of machines is assumed to last. A replacement
-	// restarts the managers, so a new leader may find itself in the middle of one. If a manager
-	// becomes the leader within this time of a change of the members, it therefore makes calls for
-	// permission wait for another quietTime.
+	// longestReplacement is how long a replacement of machines is assumed to last. No other machine
+	// should get permission to stop during a replacement. But a replacement restarts the managers, so
+	// a new leader may find itself in the middle of one. So if a manager becomes the leader within
+	// this time of a change of the members, it makes requests for that permission wait for another
+	// [quietTime].
 	longestReplacement = 10 * time.Minute
 )
 
 func (n node) asksPermission() bool { return n.Machine.Stop.Kind == handover.Permission }
 
-// needsVerdict reports whether the answer to the node's call has to say if the cluster can spare
-// the machine. That applies to advisory stops and to calls for permission.
+// needsVerdict reports whether the answer to the node's request to stop has to say if the cluster
+// can spare the machine. That applies to the kinds [handover.Advisory] and [handover.Permission],
+// whose callers may call the stop off.
 func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != handover.Certain }
 
 // isReachable reports whether the node's agent is connected and its engine is running, so that an
 // answer can get through to the caller.
 func (n node) isReachable() bool { return n.Connected && !n.Gone() }
 
-// advancePermission takes a call for permission one step further, lets it wait, or answers it.
+// advancePermission handles a node that will only stop its engine if the leader agrees. It offers
+// the next step of the node's handover, lets the node wait, or grants or refuses the permission.
 func (d *decision) advancePermission(n node, progress *stopProgress) {
 	phase, left := progress.phase, d.timeLeft(n)
 	why, refusal := d.objection(n, progress), d.handoverRefusal(n)
 	isInBuckets := d.bucketsOf(n.Name) != nil
 	isLate := left <= 0 || (isInBuckets && left <= phase.timeNeeded())
-	// If the node can't be reached, its agent may only be restarting, so the call may still wait.
+	// If the node can't hand over, its request is refused at once. The exception is a node that can't
+	// be reached: its agent may only be restarting, so its request may keep waiting.
 	cannotHandOver := isInBuckets && refusal != nil && n.isReachable()
 	mayKeepWaiting := phase == stopWaiting && left > windDownTime
 	isComplete := !isInBuckets && progress.hasAwaitedDisks
@@ -75,9 +80,10 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 	}
 }
 
-// offerNextStep offers the next step for a call for permission: the moves, the wait for the disks,
-// or the failover. If the node won't be able to leave one of its buckets, it refuses the call
-// instead.
+// offerNextStep offers the next step for a node that has asked for permission to stop. There are
+// three steps: the node's actives move to their replicas, the other nodes write their changes to
+// disk, and the node is failed over. If the node won't be able to leave one of its buckets,
+// offerNextStep refuses the permission instead.
 func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) {
 	order := d.handoverOrder(n.Name)
 	mayMove := len(order.Buckets) > 0 && (phase == stopWaiting || phase == stopPreempted)
@@ -106,18 +112,19 @@ func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) 
 	}
 }
 
-// stillPermits reports whether there is still no objection to the stop of n, just before the step s
-// fails n over. The snapshot f is later than the one that led to the step. It has no survey of its
-// own, so the survey from the step's snapshot is used.
+// stillPermits reports whether the cluster can still spare n, just before the step s fails n over.
+// The snapshot f is later than the one that led to the step. It lacks the facts that are slow to
+// gather (the [survey]), so those are taken from the step's snapshot.
 func (f *facts) stillPermits(n node, s *step) bool {
 	f.Survey = s.basis.Survey
 	later := &decision{facts: f}
 	return f.timeLeft(n) > 0 && later.objection(n, &stopProgress{phase: stopLeaving}) == nil
 }
 
-// objection returns why the cluster can't spare n now, or nil. If there are several reasons, those
-// from the snapshot are preferred to those from the survey, because the snapshot is fresher and
-// knows which nodes are stopping.
+// objection returns why the cluster can't spare n now, or nil. The reasons come from the snapshot,
+// and from the [survey], which has the facts that are slow to gather. If there are several reasons,
+// one from the snapshot is preferred, because the snapshot is fresher and knows which nodes are
+// stopping.
 func (d *decision) objection(n node, progress *stopProgress) error {
 	if !n.isReachable() {
 		return fmt.Errorf("%s or its agent is not up", n.Name)
@@ -125,17 +132,19 @@ func (d *decision) objection(n node, progress *stopProgress) error {
 	return cmp.Or(d.otherMembers(n), d.otherWork(n, progress), d.missingReplicas(n.Name), d.surveyed(n, progress), progress.doubt)
 }
 
-// otherMembers returns an objection that names the members other than n that are down, stopping or
-// not back yet, or that have any other problem. It returns nil if there are none.
+// otherMembers returns an error if the state of another member is a reason not to stop n. The error
+// names the members that are down, stopping or not back yet, or else a member that has any other
+// problem.
 func (d *decision) otherMembers(n node) (problem error) {
 	var stopping, down []string
 	for _, other := range slices.Concat(d.Nodes, d.Away, d.Out) {
 		if other.Name == n.Name {
 			continue
 		}
-		// If n's stop is advisory, another node's request to stop only counts as an objection if
-		// that other stop is certain. Otherwise the advisory stops that wait for their turns would
-		// block the stop that goes first.
+		// Another node's request to stop is normally a reason against stopping n. But if n's stop is
+		// [handover.Advisory], the request only counts if it is [handover.Certain], which means that
+		// the other engine stops whatever the leader answers. Without this exception, if several nodes
+		// made advisory requests at once, those that are waiting would block the one that goes first.
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned
@@ -160,9 +169,12 @@ func (d *decision) otherMembers(n node) (problem error) {
 	return problem
 }
 
-// otherWork returns an objection if an operator or the manager has unfinished work, or nil. Running
-// rebalances and the manager's own steps are only an objection to a call for permission. An
-// advisory stop interrupts them, as a certain stop does.
+// otherWork returns an error if unfinished work of an operator or of the manager is a reason not to
+// stop n.
+//
+// Running rebalances and the manager's own steps are only such a reason if n has asked for
+// permission, and so will obey a refusal. Any other node may stop whatever the answer is, so its
+// handover interrupts that work instead.
 func (d *decision) otherWork(n node, progress *stopProgress) error {
 	runYields := d.Run.Automatic() && progress.phase.hasBegun()
 	hasUnfinishedRebalance := d.Retry != "" || (d.Run != "" && !runYields)
@@ -195,11 +207,12 @@ func (d *decision) haveMembersJustChanged() bool {
 	return d.At.Sub(d.memory.membersChanged) < quietTime
 }
 
-// missingReplicas returns an objection if a bucket has fewer complete copies than the members could
-// hold, or nil. The named node is the one that wants to stop. Once it has left a bucket, one empty
-// slot in each chain is assumed to be its own, and isn't an objection.
+// missingReplicas returns an error if the named node shouldn't stop because replicas are missing: a
+// bucket has fewer complete copies than the members could hold. Once the node has left a bucket,
+// one empty slot in each chain is assumed to be the node's own, and is ignored.
 func (f *facts) missingReplicas(name string) error {
-	// A failover changes the maps last, so they may still name a node that is failed over.
+	// Copies on other failed-over nodes don't count. The maps may still name such nodes, because a
+	// failover changes the maps last.
 	leaving := lists.Exclude(f.FailedOver, name)
 	for _, doc := range f.Buckets {
 		own := 1
@@ -223,8 +236,9 @@ func (f *facts) missingReplicas(name string) error {
 	return nil
 }
 
-// surveyed returns the first problem that the survey has found as an objection, or nil. Problems on
-// n's own machine don't count.
+// surveyed returns the first reason not to stop n that the [survey] has found, or nil. The survey
+// covers etcd, the other managers and the cluster's status. Problems on n's own machine don't
+// count.
 func (f *facts) surveyed(n node, progress *stopProgress) error {
 	if f.Survey.Err != nil {
 		return f.Survey.Err
@@ -265,20 +279,27 @@ func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 	return slices.ContainsFunc(f.Members, func(m cluster.Node) bool { return m.Name == name && (isThere(m.Addr) || isThere(m.Agent)) })
 }
 
-// isConfirmed reports whether the facts are fresh enough to prove that there is no objection to the
-// stop of n. The survey must have begun since the call appeared, and since its last step ended.
-// Every other node must also have answered since then, because a machine that has gone silent still
-// counts as up for some seconds.
+// isConfirmed reports whether the facts are fresh enough to prove that the cluster can spare n.
+// They must be newer than n's latest request to stop, and than the end of the latest step of its
+// handover.
+//
+// So the [survey] of the cluster's status must have begun after that time. Every other node must
+// also have answered after that time, because a machine that has gone silent still counts as up for
+// some seconds.
 func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
 	since := progress.changedAt()
 	isUnheard := func(other node) bool { return other.Name != n.Name && other.Heard.Before(since) }
 	return !f.Survey.At.Before(since) && !slices.ContainsFunc(slices.Concat(f.Nodes, f.Away, f.Out), isUnheard)
 }
 
-// sendVerdict adds r to the releases. If the stop needs a verdict, it first checks for an
-// objection. An objection refuses a call for permission, and becomes the problem in the answer to
-// an advisory stop. If there is no objection, but the facts aren't fresh enough to prove it, the
-// release is put off for as long as the deadline allows.
+// sendVerdict adds the final answer r to d.releases. If the answer has to say whether the cluster
+// can spare the machine, sendVerdict first checks that:
+//
+//   - If it can't, and the node has asked for permission, the permission is refused.
+//   - If it can't, and the stop is only [handover.Advisory], the answer reports the reason as its
+//     problem.
+//   - If it seems that it can, but the facts aren't fresh enough to prove that, the answer is put
+//     off for as long as the deadline allows.
 func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
 	var why error
@@ -305,8 +326,8 @@ func (d *decision) sendVerdict(r release) {
 	d.releases = append(d.releases, r)
 }
 
-// refuse ends a call for permission with a refusal. The caller won't stop the engine, so the node
-// gives up its turn, and gets back whatever has moved.
+// refuse denies a node permission to stop. The caller won't stop the engine, so other stops needn't
+// wait for this one any more. The node gets back any vbuckets that it has handed over.
 func (d *decision) refuse(n node, why error) {
 	r := release{node: n, problem: fmt.Errorf("%s must not stop now: %w. %s", n.Name, why, wayOutOf(why)), turn: turnUnused}
 	if d.memory.stops[n.Name].hasTurn() {
@@ -326,8 +347,8 @@ const (
 	callAgain      = "If the status shows nothing wrong, ask again, and allow more time"
 )
 
-// reasonError is a reason for a refusal, together with its way out. Any other error gets the way
-// out [repairFirst].
+// reasonError is a reason to refuse a stop, together with a sentence that tells the operator what
+// to do next. For errors of any other type, that sentence is [repairFirst].
 type reasonError struct {
 	error
 	wayOut string
@@ -342,9 +363,12 @@ func wayOutOf(why error) string {
 	return repairFirst
 }
 
-// observeMembers sets m.membersChanged if the number of members or of etcd's voters has changed
-// during a call for permission. It also sets it in a new leader's first snapshot if the store
-// records a recent change.
+// observeMembers looks for signs that machines are being replaced, and then sets m.membersChanged,
+// which delays any permission to stop. There are two signs:
+//
+//   - The number of members, or of etcd's voters, has changed while a node is asking for that
+//     permission.
+//   - This is a new leader's first snapshot, and the store records a recent change of that kind.
 func (m *memory) observeMembers(f *facts) {
 	voters, before := len(f.Survey.Voters), len(m.last.Survey.Voters)
 	hasOtherVoters := voters != before && min(voters, before) > 0 // without a survey, there are no voters to compare

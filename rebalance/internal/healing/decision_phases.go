@@ -13,9 +13,12 @@ import (
 // phase, and only [stopProgress.handle] changes the phase. "One reboot, from start to end" in the
 // package documentation describes the steps.
 
-// stopPhase is how far a stop has come. A certain stop that succeeds goes through the phases
-// waiting, moving, moved, leaving, left, releasing and released. A stop that needs a verdict also
-// goes from moved to persisting and back, before it leaves.
+// stopPhase is how far the handover of a stopping node has come. A successful handover goes through
+// the phases waiting, moving, moved, leaving, left, releasing and released.
+//
+// If the answer has to say whether the cluster can spare the machine, the other nodes must first
+// write their changes to disk. The handover then goes from moved to persisting, and back to moved,
+// before it reaches the phase leaving.
 type stopPhase string
 
 const (
@@ -36,9 +39,9 @@ func (p stopPhase) hasBegun() bool { return p != stopWaiting }
 
 func (p stopPhase) isInStep() bool { return p == stopMoving || p == stopPersisting || p == stopLeaving }
 
-// timeNeeded returns how much time a call needs for the rest of its handover once this phase is
-// over. If less time is left while the node is still in its buckets, a call for permission is
-// refused.
+// timeNeeded returns how much time the rest of a handover needs once this phase is over. If a node
+// has asked for permission to stop, and is still in its buckets when its deadline is closer than
+// that, the permission is refused.
 func (p stopPhase) timeNeeded() time.Duration {
 	if p == stopWaiting || p == stopMoving || p == stopPreempted {
 		return windDownTime
@@ -74,9 +77,11 @@ const (
 // stopTransitions lists all changes of phase. For each event, it gives the phases in which the
 // event applies, and the phase that follows. In any other phase, the event is ignored.
 //
-// The end of a step can arrive in the phase [stopWaiting], if the step was begun for the node's
-// previous call. A step that has failed isn't repeated, because a stop has no time for a backoff.
-// Only a preempted step is repeated.
+// The end of a step also applies in the phase [stopWaiting], in which no step has begun. That is
+// because the step may have been begun for the node's previous request to stop.
+//
+// No transition repeats a step that has failed, because a stop has no time for a backoff. A step is
+// only repeated if it was interrupted for something more urgent.
 var stopTransitions = map[stopEvent]struct {
 	from []stopPhase
 	to   stopPhase
@@ -96,11 +101,12 @@ var stopTransitions = map[stopEvent]struct {
 	answerEnded:    {[]stopPhase{stopReleasing}, stopReleased},
 }
 
-// stopProgress is what this manager has done about one node's stop. It isn't stored. A new leader
-// begins again in the phase [stopWaiting], and sees from the maps what is left to do.
+// stopProgress is how far this manager has got with the handover of a node that is about to stop
+// its engine. It is only kept in memory. A new leader begins again in the phase [stopWaiting], and
+// sees from the maps what is left to do.
 type stopProgress struct {
-	// id and kind are those of the node's latest call. They change if a new call joins the stop:
-	// see [stopProgress.continuesWith].
+	// id and kind are those of the node's latest request to stop. They change if a new request
+	// replaces the earlier one and continues the same handover: see [stopProgress.continuesWith].
 	id   string
 	kind handover.Kind
 	// phase only changes as [stopTransitions] allows. Once the final answer has been chosen, the
@@ -109,19 +115,19 @@ type stopProgress struct {
 	// hasAwaitedDisks means that a [persistStep] has run to its end without being preempted, so the
 	// step isn't repeated. If the step has failed, the field doubt says so.
 	hasAwaitedDisks bool
-	// doubt is an objection that has to be remembered, because later snapshots can't show it. There
-	// are two such objections:
+	// doubt is a reason why the cluster can't spare the machine. It has to be remembered here,
+	// because later snapshots can't show it. There are two such reasons:
 	//
-	//   - The node's last writes may not be on the other nodes' disks, because the persistStep has
+	//   - The node's last writes may not be on the other nodes' disks, because the [persistStep] has
 	//     failed or was skipped.
-	//   - Replicas were already missing when the handover began. Once the node has left, their
-	//     empty slots look like the node's own.
+	//   - Replicas were already missing when the handover began. Once the node has left the chains,
+	//     those empty slots can't be distinguished from the ones that it has left.
 	doubt error
 	// seenAt is when this manager first saw the node's request to stop. It doesn't change if a
 	// later call continues the same stop.
 	seenAt time.Time
-	// calledAt is when this manager first saw the mark of the latest call. It is never before
-	// seenAt.
+	// calledAt is when this manager first saw the node's latest request to stop. It equals seenAt
+	// unless a later request has replaced the first one.
 	calledAt time.Time
 	// endedAt is when the latest step ended. It is zero until a step has ended.
 	endedAt time.Time
@@ -135,9 +141,9 @@ type stopProgress struct {
 	answered time.Time
 }
 
-// hasTurn reports whether it is this node's turn to stop. A stop takes the turn with the first step
-// of its handover. Once the final answer has been chosen, that answer says whether the stop keeps
-// the turn.
+// hasTurn reports whether it is this node's turn to stop. Nodes stop one at a time, so other stops
+// then have to wait. The turn begins with the first step of the node's handover. Once the node's
+// final answer has been chosen, the turn only continues if that answer has [turnKept].
 func (p *stopProgress) hasTurn() bool {
 	if p.phase.isDecided() {
 		return p.release.turn == turnKept
@@ -145,8 +151,9 @@ func (p *stopProgress) hasTurn() bool {
 	return p.phase.hasBegun()
 }
 
-// changedAt returns when the stop last changed: when its latest call appeared, or its latest step
-// ended. A verdict may only rely on facts that were gathered since then.
+// changedAt returns when the node's latest request to stop appeared, or when the latest step of its
+// handover ended if that is later. Only facts that were gathered since then may be used to decide
+// that the cluster can spare the machine.
 func (p *stopProgress) changedAt() time.Time { return latest(p.calledAt, p.endedAt) }
 
 func (p *stopProgress) handle(e stopEvent) {
@@ -205,17 +212,20 @@ func (p *stopProgress) handleRelease(r release, now time.Time) {
 	p.release, p.answered = r, now
 }
 
-// continuesWith reports whether a mark belongs to this stop, rather than beginning a new one. The
-// mark of a new call joins this stop if the handover is already under way, or if the stop is still
-// waiting and both calls are of the same kind. No new call joins once the final answer has been
-// chosen.
+// continuesWith reports whether the request in the argument mark continues the handover that p
+// tracks, rather than beginning a new one.
+//
+// The same request always continues it. So does a new request if the handover is already under way,
+// or if the handover is still waiting and both requests are of the same kind. But once the final
+// answer has been chosen, any new request begins a new handover.
 func (p *stopProgress) continuesWith(mark handover.Stop) bool {
 	isSameCall := p.id == mark.ID
 	canJoin := !p.phase.isDecided() && (p.phase.hasBegun() || p.kind == mark.Kind)
 	return isSameCall || canJoin
 }
 
-// observeMarks updates m.stops, so that it has one entry for each marked node in f, and no others.
+// observeMarks updates m.stops, so that it has one entry for each node that is asking to stop (the
+// nodes in f.Marked), and no others.
 func (m *memory) observeMarks(f *facts) {
 	stops := map[string]*stopProgress{}
 	for _, n := range f.Marked {

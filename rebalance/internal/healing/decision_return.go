@@ -78,8 +78,9 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	case n.State != cluster.NodeUp, n.isStopping():
 		err = nil
 	case n.Problem == cluster.NodeNotPersisting && d.State != cluster.FailingOver && len(catalog.InChains(d.Buckets, []string{p.Node})) > 0:
-		// The node is still in some buckets, and has changes there that a restart would lose. So an
-		// operator has to move those buckets' vbuckets away first.
+		// The node isn't writing to its disk, and is still in some buckets. Its latest changes to those
+		// buckets are only in memory, so a restart would lose them. An operator therefore has to move
+		// those buckets' vbuckets away first.
 		r.Manual, err = true, errors.New(n.Reason)
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))
@@ -97,12 +98,12 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	return r
 }
 
-// returnOf returns the next step of a return, leaving out the buckets in the argument failed. It
-// returns nil if those were the only buckets left.
+// returnOf returns the next step that gives a failed-over node its vbuckets back. The step leaves
+// out the buckets in the argument failed. The result is nil if those were the only buckets left.
 //
-// The buckets that the node's failover has skipped come last in the step's order. The node never
-// left those buckets, so they only need a rebalance if replicas were promoted when the node
-// restarted.
+// The node's failover may have skipped some buckets, so that the node never left them. They only
+// need a rebalance if replicas were promoted when the node restarted, so the step handles them
+// last.
 func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	buckets := namesOf(except(free, p.Without))
@@ -114,16 +115,18 @@ func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 			buckets = append(buckets, doc.Name)
 		}
 	}
-	// The step also includes the other healthy nodes that have been added back. Otherwise the
-	// rebalance would be refused because of their diverged copies.
+	// Other nodes may have been added back already, and may still have diverged copies. A rebalance
+	// is refused while an active member has such copies, unless it may discard them. So the step
+	// includes those nodes too, if they are healthy.
 	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
 	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)
 	return &step{kind: returnStep, nodes: nodes, order: f.returnOrder(nodes, buckets), interrupts: interrupts}
 }
 
-// offerReturns offers the returns that are due. If the argument restoreReplicas is true, it only
-// offers the returns to buckets that lack replicas. Otherwise it offers the remaining returns,
-// which only restore the placement and are less urgent.
+// offerReturns offers the steps that add failed-over nodes back and give them their vbuckets, as
+// far as those steps are due. If the argument restoreReplicas is true, it only offers the steps for
+// buckets that lack replicas. Otherwise it offers the remaining steps, which only restore the
+// placement and are less urgent.
 func (d *decision) offerReturns(restoreReplicas bool) {
 	for i, r := range d.returns {
 		isDue := r.step != nil && !r.Running && !d.At.Before(r.At)
@@ -137,9 +140,10 @@ func (f *facts) lacksReplicas(buckets []string) bool {
 	return slices.ContainsFunc(named(f.Buckets, buckets), planner.LacksReplicas)
 }
 
-// abandonsReturn reports whether to cancel the preparation of a running return. While that
-// preparation saves diverged changes, it blocks failovers and the janitor. So it is cancelled if
-// another node becomes unhealthy, a maintenance window opens, or a stop needs the way clear.
+// abandonsReturn reports whether to cancel a running [returnStep] before it has started its
+// rebalance. In that phase the step saves the returning node's diverged changes, which blocks
+// failovers and the janitor. So it is cancelled if another node becomes unhealthy, if a maintenance
+// window opens, or if it is in the way of a node that is about to stop.
 func (d *decision) abandonsReturn() bool {
 	s := d.memory.running[returnStep]
 	return s != nil && (d.Maintenance || d.stopsHealing ||
@@ -180,8 +184,10 @@ func (f *facts) isObsolete(p catalog.Failback) bool {
 		(!f.member(p.Node).isStopping() && !mayOwe(docs[0], p))
 }
 
-// mayOwe reports whether a failback has anything to move now, or may have after the next repair. If
-// a move was interrupted, its takeover may have happened although the map doesn't show it yet.
+// mayOwe reports whether the failback p may still have actives to give back to its node. That is so
+// if the map shows such an active on another node. It is also so if one of p's vbuckets was being
+// moved: if the move was interrupted, the takeover may have happened, and the map will only show
+// that after the next repair.
 func mayOwe(doc store.BucketDoc, p catalog.Failback) bool {
 	wasMoving := func(vb uint16) bool {
 		return int(vb) < len(doc.Target) && doc.Target[vb].Active() != doc.Map[vb].Active()

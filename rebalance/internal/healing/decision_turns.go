@@ -22,22 +22,25 @@ import (
 // sections after it have the rules.
 
 const (
-	// ampleTime is the time that a stop with a distant deadline reserves for its own handover. The
-	// stop may spend the rest of its time waiting for the cluster to recover.
+	// ampleTime is the most time that a stopping node reserves for its own handover. If its deadline
+	// is further away, the node may spend the rest of the time waiting for the cluster to recover.
 	ampleTime = 2 * time.Minute
-	// slowestBoot is how long a stop with a distant deadline waits for the machine that rebooted
-	// before it, counted from that machine's handover.
+	// slowestBoot is the longest that a stopping node waits for the previously rebooted machine to
+	// come back, counted from that machine's handover. The node only waits while its own deadline is
+	// more than [ampleTime] away.
 	slowestBoot = 15 * time.Minute
-	// givenUpExpiry is how long a node's mark (its request to stop) still counts after the call has
-	// ended without getting the turn. If the caller stops the engine in spite of that answer, the
-	// engine will have stopped within this time.
+	// givenUpExpiry is how long a node's request to stop still counts after it has ended, if the
+	// engine isn't expected to stop, for example because permission was refused. The caller may stop
+	// the engine in spite of that answer, but the engine will then have stopped within this time.
 	givenUpExpiry = 5 * time.Second
 )
 
-// isMarked reports whether a node has a mark that still counts. The leader lets marks expire
-// itself, because an agent that has gone silent can't withdraw its mark. After the call has ended,
-// the mark counts for [handover.Expiry] if the engine is expected to stop, and otherwise only for
-// [givenUpExpiry].
+// isMarked reports whether a node's agent has reported a request to stop the engine, and that
+// request hasn't expired. The leader lets requests expire itself, because an agent that has gone
+// silent can't withdraw one.
+//
+// A request outlasts the caller's wait for the answer. It does so by [handover.Expiry] if the
+// engine is expected to stop, and otherwise only by [givenUpExpiry].
 func (f *facts) isMarked(n node) bool {
 	isStopExpected := n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero()
 	if isStopExpected {
@@ -46,11 +49,12 @@ func (f *facts) isMarked(n node) bool {
 	return f.timeLeft(n) >= -givenUpExpiry
 }
 
-// hasTurn reports whether a node that has asked for permission to stop has the turn, so that the
-// other rules must treat the node as stopping. There are two cases. The previous decision, which is
-// the argument last, may have given the node the turn. The node also has the turn for
-// [handover.Expiry] after its stop was stored. In that case its new call has replaced the mark of
-// an earlier call, and the earlier caller may be stopping the engine right now.
+// hasTurn reports whether a node that has asked for permission to stop is past the stage of merely
+// waiting, so that the other rules must treat it as stopping. There are two cases:
+//
+//   - The previous decision, which is the argument last, has let the node go ahead.
+//   - The store has recorded the node as stopping within the last [handover.Expiry]. The node's
+//     request has then replaced an earlier one, whose caller may be stopping the engine right now.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
 	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
@@ -106,12 +110,14 @@ func notBackYet(nodes []string) error {
 	return fmt.Errorf("other nodes have begun to stop first, and are not back yet: %s", strings.Join(nodes, ", "))
 }
 
-// stopsAhead returns the other nodes whose stops have to be over before n can have the turn.
+// stopsAhead returns the other nodes that have begun to stop, and that have to be back before n may
+// begin its handover. Nodes stop one at a time.
 func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
 		isStillStopping := hasBegun && !other.hasRestarted()
-		// If n has a recently stored stop too, the two nodes must not wait for each other.
+		// If the store has recently recorded n as stopping too, then n doesn't wait for the other node.
+		// Otherwise each of the two would wait for the other.
 		hasBegunFirst := isStillStopping && !n.InRestartWindow
 		isAhead := slices.Contains(d.turns, other.Name) || hasBegunFirst
 		if other.Name != n.Name && isAhead {
@@ -121,9 +127,9 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	return names
 }
 
-// hasReached reports whether a node is stopping, and its stop is in a phase for which the function
-// isReached returns true. If this decision gives the node its final answer, the node counts as
-// having reached every phase.
+// hasReached reports whether a node is stopping, and its handover has come far enough, as judged by
+// calling isReached with the handover's phase. A node that gets its final answer in this very
+// decision has always come far enough, although its phase doesn't show that yet.
 func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
@@ -172,9 +178,9 @@ func (d *decision) bootingNodes() (names []string) {
 	return names
 }
 
-// isReturnUnderWay reports whether any node's return is running or about to start. While the
-// snapshot is unsettled, every pending return counts, because its progress may not have been stored
-// yet.
+// isReturnUnderWay reports whether a failed-over node is being added back and given its vbuckets,
+// or is about to be. If the snapshot may be about to become outdated (d.Unsettled), every node that
+// is expected back counts, because its progress may not have been stored yet.
 func (d *decision) isReturnUnderWay() bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
 		n := d.member(r.Node)
@@ -200,7 +206,8 @@ func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if f.Run.Resumes() {
 		return errors.New("a rolling restart is unfinished, and a rebalance is running")
 	}
-	// A node with a pending return was failed over by the manager, not by the restart.
+	// Look for a node that the rolling restart may have taken out of the map. Leave out the nodes
+	// that are to be added back automatically, because those were failed over by the manager itself.
 	candidates := slices.DeleteFunc(lists.Union(f.names(node.up), f.FailedOver), f.Expects)
 	for _, doc := range docs {
 		if out := lists.Exclude(candidates, doc.Map.Nodes()...); len(out) > 0 && planner.LacksReplicas(doc) {
@@ -217,9 +224,9 @@ func (d *decision) getsReplicas(doc store.BucketDoc) bool {
 	return planner.LacksReplicas(doc) && (isBusy || mayReturn || isRebuildPending)
 }
 
-// canSpareTime reports whether a stop can afford to keep waiting: it has more time left than it
-// reserves for its own handover. It reserves half of the time from its first mark to its deadline,
-// but no more than [ampleTime].
+// canSpareTime reports whether a stopping node can afford to keep waiting: it has more time left
+// than it reserves for its own handover. It reserves half of the time between its first request to
+// stop and its deadline, but no more than [ampleTime].
 func (f *facts) canSpareTime(n node, progress *stopProgress) bool {
 	return f.timeLeft(n) > min(f.At.Sub(progress.seenAt), ampleTime)
 }

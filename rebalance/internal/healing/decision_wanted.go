@@ -25,16 +25,20 @@ func forWanted(offer func(*decision)) func(*decision) {
 	}
 }
 
-// pursuesGoal reports whether steps towards a goal may be chosen. There must be a goal, and the
-// goal's status must still describe the members. So the orchestrator's state must be the same as in
-// that status, and no operation may be running except a rebuild or a failback.
+// pursuesGoal reports whether steps for a call of [Service.Reconcile] may be chosen. That requires
+// such a call, which sets f.Goal.
+//
+// The steps are planned from the cluster's status in f.Goal, which was read before this snapshot,
+// so the members must not have changed since. To be sure of that, the orchestrator must still be in
+// the state that the status shows, and no operation may be running except a rebuild or a failback.
 func (f *facts) pursuesGoal() bool {
 	return f.Goal != nil && f.Goal.State == f.State && (f.State == cluster.Idle || f.Run.Yields())
 }
 
 // offerUrgently offers s, and lets it interrupt a running rebuild or failback. The retry of a
 // failed step doesn't interrupt, because repeated interruptions could keep the rebuild from ever
-// finishing. A failure during the warm-up doesn't count, since it has interrupted nothing.
+// finishing. The exception is a step that has failed while its node was loading data from disk,
+// because it hasn't interrupted anything yet: see [warmUpError].
 func (d *decision) offerUrgently(s *step) {
 	cause := d.memory.failures[s.subject()].cause
 	s.interrupts = cause == nil || errors.As(cause, new(warmUpError))
@@ -75,9 +79,10 @@ func (d *decision) needsFailover(m member) bool {
 		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
 		return d.isReplaced(m) || (isUnfinished && m.isDead())
 	case !m.isNeeded:
-		// The node is unwanted and has no copies in the maps, so it would usually just be removed.
-		// If it can't be removed, it is failed over, so that the cluster can count as balanced
-		// without it.
+		// The node is unwanted and has no copies in the maps, so it would usually just be removed. But
+		// it can't be removed if it may have writes that the cluster has lost, or if an attempt to
+		// remove it has failed. It is then failed over instead, because the cluster doesn't count as
+		// balanced while an unwanted member is still active.
 		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
 	}
 	return m.isDead() || (m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp)))
@@ -97,11 +102,13 @@ func (d *decision) isReplaced(m member) bool {
 		why := refused.byNode[m.Name]
 		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
 	})
-	// A member without an agent may look alive although it is gone: if another node's engine has
-	// taken over the member's old address, that engine is mistaken for the member. So such a member
-	// also counts as replaced if another node is wanted at its old address. But it doesn't count as
-	// replaced if its own wanted address belongs to a member with data, because the caller may just
-	// have mixed up two working nodes.
+	// The engine at the member's wanted address isn't the member's own. The member then counts as
+	// replaced if it is dead.
+	//
+	// It also counts as replaced if another node is wanted at its old address, because it may only
+	// look alive: without an agent, the other node's engine would be mistaken for the member. That
+	// doesn't apply if the member's wanted address belongs to another member with data, because the
+	// caller may just have mixed up two working nodes.
 	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
@@ -128,8 +135,9 @@ func (d *decision) offerMembers() {
 	for _, m := range d.Goal.members {
 		switch {
 		case m.isActive, !m.isWanted && !m.isNeeded:
-			// There is nothing to add back. An unwanted node is only added back if it still has
-			// vbuckets, which a rebalance then has to move away.
+			// There is nothing to add back: the member is active already, or it is unwanted and no bucket
+			// depends on it. If an unwanted member still has vbuckets, it is added back below, so that a
+			// rebalance can move them away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
 		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
@@ -144,16 +152,20 @@ func (d *decision) offerMembers() {
 	}
 }
 
-// mayDiscard reports whether a member's old copies may be saved and then deleted when the member
-// rejoins. It returns false if those copies could have writes that the cluster has lost.
+// mayDiscard reports whether a member that rejoins its buckets may lose its old copies. Their
+// diverged changes are then saved to files, and the copies are deleted. It returns false if those
+// copies could have writes that the cluster has lost.
 func (d *decision) mayDiscard(m member) bool {
 	return d.Rejoining[m.Name] && d.missingWrites(m.Name) == ""
 }
 
-// offerRebalance offers a rebalance if the goal needs one. No node is taken out while a wanted node
-// isn't ready yet, because the wanted node may be its replacement. The exception is a leaving node
-// that occupies a wanted node's address. A node also isn't taken out if too few nodes would be left
-// for the replicas.
+// offerRebalance offers a rebalance if that is needed to put the data on the nodes that the caller
+// of [Service.Reconcile] wants. Two rules keep it from taking an unwanted node out:
+//
+//   - No node is taken out if too few nodes would be left for the replicas.
+//   - No node is taken out while a wanted node isn't ready yet, because the wanted node may be its
+//     replacement. The exception is a node that has to leave first, because it occupies a wanted
+//     node's address.
 func (d *decision) offerRebalance() {
 	g := d.Goal
 	if g.has(func(m member) bool { return m.isNeeded && !m.isUsable() }) || slices.ContainsFunc(g.Buckets, isBlocked) {
@@ -176,8 +188,9 @@ func (d *decision) offerRebalance() {
 	case len(inTheWay) > 0 && len(present) == 1:
 		d.waitf("no other node can take the data of %s", inTheWay[0])
 	case len(inTheWay) > 0: // a wanted node can only join once the member at its address has left
-		// The member is only emptied here. Removing it is a step of its own, because the rebalance
-		// may reveal a loss, and the member may have the lost writes.
+		// This rebalance only moves the member's vbuckets away. Removing the member from the cluster is
+		// a later step, because the rebalance may reveal that writes were lost. The member may have
+		// those writes, and must then not be removed.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
@@ -187,9 +200,10 @@ func (d *decision) offerRebalance() {
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
 	default:
-		// If only one node is wanted, a bucket can't have its replicas. The data then doesn't count
-		// as balanced, so that failed-over nodes aren't removed: their old copies are the only
-		// fallback.
+		// No rebalance is needed, so the data normally counts as balanced, which allows failed-over
+		// nodes to be removed. The exception is that only one node is wanted, although a bucket should
+		// have replicas. The old copies on the failed-over nodes are then the only fallback, so those
+		// nodes must stay.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }

@@ -87,9 +87,12 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 // add puts a member into the lists of f that it belongs to. The argument last is the previous
 // decision.
 //
-// A mark (a request to stop) that has expired is removed from the node. If a node has asked for
-// permission and is still waiting for its turn, its mark is only kept in f.Marked, so that the
-// waiting call affects no other rule.
+// A node that is asking to stop goes into f.Marked, with its request. In the other lists, the
+// request is cleared in two cases:
+//
+//   - It has expired. The node is then not in f.Marked either.
+//   - The node has asked for permission to stop, and is still waiting for its handover to begin.
+//     The engine won't stop meanwhile, so the request shouldn't affect any other rule.
 func (f *facts) add(n node, isActive bool, last *decision) {
 	n.InRestartWindow = f.Dates.isRecent(f.StoppedAt(n.Name), f.At)
 	if f.isMarked(n) {
@@ -111,10 +114,13 @@ func (f *facts) add(n node, isActive bool, last *decision) {
 	f.FailedOver = append(f.FailedOver, n.Name)
 }
 
-// classifyFailedOver finds out which of the nodes that were failed over automatically are still in
-// a bucket. There are two cases. If the failover has skipped the bucket, the bucket waits for the
-// node, and the node is moved from f.Away to f.Nodes. If the failover has begun in the bucket but
-// wasn't completed, the node is added to f.Unfinished.
+// classifyFailedOver looks at the nodes in the argument automatic, which were failed over
+// automatically, and finds those that are still in some bucket's map. There are two cases:
+//
+//   - The failover has skipped the bucket on purpose, so the bucket waits for the node to come
+//     back. The node is moved from f.Away to f.Nodes.
+//   - The failover has begun in the bucket, but wasn't completed. The node is added to
+//     f.Unfinished.
 func (f *facts) classifyFailedOver(automatic []string) {
 	if len(automatic) == 0 {
 		return
@@ -198,8 +204,9 @@ func (f *facts) replicaWitnesses(name string) (replicaWitnesses []string) {
 	return replicaWitnesses
 }
 
-// A probe asks the agents in groups of the size probers, and waits for up to probeTimeout for the
-// answers of each group.
+// To check whether an engine is down, [Service.probe] asks other nodes' agents to contact it. The
+// constant probers is how many agents are asked at a time, and probeTimeout is how long each such
+// group has to answer.
 const (
 	probers      = 3
 	probeTimeout = 3 * time.Second

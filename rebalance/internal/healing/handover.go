@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file carries out the steps of a handover, and sends the answers to the marked nodes. "One
-// reboot, from start to end" in the package documentation describes the steps.
+// This file carries out the steps of a handover, and sends the leader's answers to the nodes that
+// have asked to stop. "One reboot, from start to end" in the package documentation describes the
+// steps.
 
 const (
 	// stopPollInterval is the interval between snapshots while a node hands over.
@@ -34,8 +35,9 @@ type releaseEnded struct {
 	event    stopEvent
 }
 
-// serveStops carries out what a decision says about stops, apart from its step. It updates the
-// stored stops, interrupts a rebalance that is in the way, and sends the final and interim answers.
+// serveStops carries out what a decision says about the nodes that are stopping their engines. It
+// updates the store's list of those nodes, interrupts a rebalance that is in their way, and sends
+// them their final and interim answers. It doesn't start the decision's step.
 func (p *process) serveStops(c *actors.Context, d *decision) {
 	begun, over := d.stopChanges()
 	isSaving := len(p.edits) > 0 // the queued edits may already have these changes
@@ -103,8 +105,10 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	}
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err)
-		// Only the answer to a call for permission is turned into a refusal, because the other
-		// kinds of stop may go ahead whatever the answer is.
+		// If the store couldn't record that the node is stopping, the next leader might let another
+		// node stop at the same time. So a permission that was about to be granted becomes a refusal.
+		// Other answers stay as they are, because those callers may stop the engine whatever the answer
+		// is.
 		grantsPermission := r.problem == nil && r.node.asksPermission()
 		if grantsPermission && errors.Is(err, errTurnNotStored) {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)
@@ -118,12 +122,15 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	return nil
 }
 
-// errTurnNotStored means that the stored stop couldn't be written. The next leader then wouldn't
-// know that this node is stopping, and might permit another stop at the same time.
+// errTurnNotStored means that the store couldn't record that a node is stopping. The next leader
+// then wouldn't know of this stop, and might permit another one at the same time.
 var errTurnNotStored = errors.New("its turn could not be stored")
 
-// recordStop stores what has to be on record before a node is released: its stored stop, any
-// incident, and the branches of all copies.
+// recordStop stores what has to be on record before a stopping node gets its final answer:
+//
+//   - whether the node still counts as stopping;
+//   - an incident, if the answer has a problem;
+//   - the failover log branch of every copy: see [Service.recordBranches].
 func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error {
 	n, timeout := r.node, releaseTimeout
 	// If the answer can still arrive before the deadline, a slow store must not make it late.
@@ -168,8 +175,9 @@ func (s *Service) recordBranches(ctx context.Context) error {
 	return err
 }
 
-// prepareHandover runs before the first move of a handover. It stores the node's stop, and a
-// failback that lists the actives that the node has to get back.
+// prepareHandover runs before the first move of a handover. It records in the store that the node
+// is stopping. It also stores a [catalog.Failback] with the node's actives, so that the node gets
+// them back later.
 func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 	name := next.nodes[0]
 	return s.edit(ctx, func(h *catalog.Healing) {

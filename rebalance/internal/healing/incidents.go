@@ -71,10 +71,14 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 	return i
 }
 
-// recordRefusal records a refused failover as an incident, unless the last incident already has the
-// same refusal, perhaps from another manager. The argument seen describes how the nodes went down.
-// If it is empty, the refusal concerns an unfinished failover, and isn't recorded, because that
-// failover's incident already gives the reason. The argument toDo is what the operator should do.
+// recordRefusal records a refused failover as an incident. The argument seen describes how the
+// nodes went down, and the argument toDo is what the operator should do.
+//
+// It records nothing in two cases:
+//
+//   - The last incident already has the same refusal, perhaps from another manager.
+//   - The argument seen is empty. The refusal is then about completing an earlier failover, whose
+//     own incident already gives the reason.
 func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep, toDo string) {
 	if len(seen) == 0 {
 		return
@@ -172,8 +176,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// The limit max_nodes doesn't apply to a handover, so the text doesn't mention it. And the
-		// node returns even if a rebalance was removing it, because its copies may be needed.
+		// A handover skips both of the things below. The limit max_nodes doesn't apply to it, so the
+		// incident doesn't mention that limit. And the node is added back automatically even if a
+		// rebalance was removing it, because its copies may be needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -267,16 +272,21 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// If an open refusal names failed-over nodes, buckets are still waiting for those nodes.
-		// Don't advise a rebalance for them, because it would be refused.
+		// This incident is a refused failover that still needs an operator. If its nodes are failed
+		// over all the same, the failover has skipped some buckets, which are waiting for those nodes
+		// to come back. The usual advice for failed-over nodes is a rebalance, but that would be
+		// refused now, so leave these nodes out.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// A node of this incident may have been back since, or an operator may have taken
-			// charge of it. If such a node is failed over now, the reason has nothing to do with
-			// this incident, so the incident gives no advice about the node. This case is assumed
-			// if the incident's failover isn't counted and the node has no pending return.
+			// Give advice about the incident's nodes that are failed over now. But a node may have been
+			// back since, or an operator may have taken charge of it, so that its present failover has
+			// nothing to do with this incident. Such a node gets no advice here.
+			//
+			// That is assumed to be so if two things hold. The node isn't going to be added back
+			// automatically. And the incident isn't included in the count of automatic failovers, because
+			// it was a planned handover, or because the count has been reset.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

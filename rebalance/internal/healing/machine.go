@@ -28,12 +28,15 @@ const (
 	// maxCheckInterval is the longest interval between two checks of whether the same nodes can be
 	// failed over. The interval starts at pollInterval, and doubles after each check.
 	maxCheckInterval = 10 * time.Second
-	// restartTime is how long an engine is given to restart. An engine that is warming up or was
-	// shut down cleanly is likely to be back soon, so it isn't failed over before it has been down
-	// for this long. This extra time is only given if automatic add-back is on, because the setting
-	// After is then usually short. A warm-up in a crash loop gets no extra time.
+	// restartTime is how long an engine is given to restart. It has two uses.
 	//
-	// restartTime is also the length of the restart window that follows a stored stop.
+	// First, an engine that is warming up or was shut down cleanly is likely to be back soon, so it
+	// isn't failed over before it has been down for this long. This extra time is only given if
+	// automatic add-back is on, because the usual delay before a failover (the setting After) is then
+	// typically short. An engine in a crash loop gets no extra time for its warm-ups.
+	//
+	// Second, once the store has recorded that a node is stopping, the node counts as stopping for
+	// this long. That period is called the node's restart window.
 	restartTime = 2 * time.Minute
 )
 
@@ -96,8 +99,10 @@ func (m *machine) observe(f *facts) (check []string) {
 	m.follow(f)
 	nodes := m.dueNodes()
 	if nodes == nil && !f.hasMajority() {
-		// There may be no witness left to confirm that the suspects are down, but the refusal must
-		// still be reported.
+		// Most nodes seem to be down, so the failover will be refused, and that refusal has to be
+		// reported. But a node whose agent is silent only counts as down if another node confirms that,
+		// and there may be no such node left. So include the nodes that are merely suspected to be
+		// down.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -112,8 +117,9 @@ func (m *machine) observe(f *facts) (check []string) {
 		m.checked, m.decision = nil, nil
 		return nil
 	case onlyWaiting && f.whyBusy() != nil && m.decision != nil:
-		// Keep the last decision, which says why buckets are waiting for their nodes. A refusal
-		// because the manager is busy would hide that reason.
+		// The only nodes to decide about are failed over already, apart from some buckets that couldn't
+		// be failed over safely. The last decision says why not, so keep it. A new decision would only
+		// say that the manager is busy, and would hide that reason.
 		return nil
 	}
 	if err := cmp.Or(f.refusal(nodes), f.whyBusy()); err != nil {
@@ -199,9 +205,11 @@ func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Ti
 
 // dueAt returns when to decide about the nodes that are down. Nodes that fail at about the same
 // time should be failed over together. So the decision waits until each of them has been down for
-// long enough, and the set of down nodes has stopped changing. This wait is limited: it ends when
-// the first node's failover is overdue by the duration in the setting After. The limit doesn't
-// apply if a node whose failover was due has only just come back.
+// long enough, and the set of down nodes has stopped changing.
+//
+// Nodes that keep failing could put the decision off for ever, so the wait is limited. It ends when
+// the first node's failover is overdue by the duration in the setting After. But if a node whose
+// failover was due has only just come back, the decision still waits for a moment after that.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time

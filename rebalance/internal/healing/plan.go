@@ -22,10 +22,11 @@ import (
 // The decision is not made per vbucket, because the node would remain a server of a partly
 // failed-over bucket, and that bucket could be neither rebuilt nor rebalanced.
 
-// plan describes the effect of a failover on each bucket.
+// plan says in which buckets some nodes are failed over now, and which buckets have to wait for
+// those nodes to come back.
 type plan struct {
-	// nodes are the nodes to fail over. A node is omitted if all of its buckets have to
-	// wait for it.
+	// nodes are the nodes to fail over. A node is left out if none of its buckets can be failed over
+	// safely.
 	nodes []string
 	scope failover.Scope
 	// waiting maps each affected bucket that is not in scope to the reason why it has to wait.
@@ -77,10 +78,13 @@ func (p plan) isWithin(earlier plan) bool {
 	return true
 }
 
-// otherCopies returns a refusal unless the bucket has other copies to take over from the given
-// nodes. Each vbucket on those nodes must also have copies on other nodes, and all of those other
-// nodes must be up. If a node to fail over still answers, one of the copies that could replace each
-// of its actives must also be on a node that isn't full.
+// otherCopies returns a refusal unless the bucket has other copies that can take over from the
+// given nodes. Three conditions must hold for each vbucket on those nodes:
+//
+//   - It also has copies on other nodes.
+//   - All of those other nodes are up.
+//   - If its active is on one of the given nodes and still answers, at least one of the other nodes
+//     isn't full.
 func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.Part) error {
 	up, gone := f.names(node.up), lists.Union(nodes, lists.Intersect(f.Unfinished, part.Nodes))
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })

@@ -25,8 +25,10 @@ type probeOrder struct {
 	agents []string
 }
 
-// findWitnesses sets the witnesses of nodes whose agents are unresponsive, and returns the probes
-// to start. Probes take time, so they begin before such a node counts as down.
+// findWitnesses handles the nodes whose agents are unresponsive. Such a node only counts as down if
+// other nodes, its witnesses, confirm that they can't reach its engine either. findWitnesses sets
+// the witnesses in f, and returns the probes to start, which ask other agents to try the engine.
+// Probes take time, so they begin before the node has been silent for long enough to count as down.
 func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
 	next := probes{}
 	for i, n := range f.Nodes {
@@ -34,7 +36,9 @@ func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
 			continue
 		}
 		f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name)
-		// A single witness isn't enough, because the fault may be in that witness's own network.
+		// The nodes that replicate from this node would notice if its engine were alive, so no probe is
+		// needed if there are at least two of them. One isn't enough, because the fault may be in that
+		// node's own network.
 		hasEnoughWitnesses := len(f.Nodes[i].Witnesses) > 1
 		if hasEnoughWitnesses || f.Buckets == nil {
 			continue

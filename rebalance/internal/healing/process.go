@@ -34,8 +34,9 @@ type process struct {
 	timer   actors.Timer
 	probes  probes
 	memory  *memory
-	// survey is the result of the latest survey, and isSurveying means that the next one is
-	// running.
+	// survey has the facts that are slow to gather, and that are needed to decide whether a machine
+	// may stop. They are gathered in the background, and this is the latest result. isSurveying means
+	// that the next one is being gathered.
 	survey      survey
 	isSurveying bool
 	// operatorRun is the ID of the last rebalance that an operator has started. The field replaced
@@ -220,8 +221,9 @@ func (p *process) untilPoll() time.Duration {
 }
 
 // heal makes all decisions for a snapshot, and acts on them. It starts the check of a failover if
-// one is due, serves the stops, and begins the chosen step if that step is automatic. The caller
-// has to begin a step towards a goal.
+// one is due, answers the nodes that have asked to stop, and begins the chosen step if that step is
+// automatic. If the chosen step is for a call of [Service.Reconcile] instead, heal's caller has to
+// begin it.
 func (p *process) heal(c *actors.Context, f *facts) *decision {
 	if f.Settings.Mode == cluster.AutoFailoverOff {
 		p.machine = machine{checking: p.machine.checking}
