@@ -18,9 +18,11 @@ import (
 // The functions in this file update the stored state of healing: the pending rebuild, returns and
 // failbacks, and the incidents that describe them.
 
-// recordEnd records the end of an automatic step that wasn't preempted. The argument r is the
-// report of the step's rebalance, or nil if the step has started none. The argument last is the
-// state of the step's backoff.
+// recordEnd updates h after a step that the manager took on its own, such as a rebuild, has ended.
+// It isn't called if the step had to make way for another operation.
+//
+// The argument r is the report of the step's rebalance, or nil if the step has started none. The
+// argument last describes the latest failed attempts at the step.
 func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now time.Time) {
 	hasFailed := r == nil || r.Outcome == cluster.Failed
 	switch {
@@ -32,10 +34,13 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
 	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
-		// An operator has stopped a rebuild that was started for a goal.
+		// An operator has stopped a rebuild that [Service.Reconcile] had started. Such a rebuild isn't
+		// stored in h.Rebuild. Record that it was cancelled, so that Reconcile doesn't start it again.
 		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
-		// The remaining cases only apply to a step of the rebuild that is still pending.
+		// There is nothing to record: this step is no rebuild, or its rebuild has been cancelled or
+		// replaced since the step began. So the cases below can assume that the step belongs to
+		// h.Rebuild.
 	case s.order.Buckets == nil:
 		h.EndRebuild(now, s.basis.rebuildResult())
 	case r == nil: // the step has failed before its rebalance started, and is retried soon
@@ -53,7 +58,8 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 	}
 }
 
-// returnEnded records that the rebalance of a return is complete, or was stopped by an operator.
+// returnEnded updates h after the rebalance that gives failed-over nodes their vbuckets back. That
+// rebalance must have completed, or have been stopped by an operator.
 func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 	endFailbacksIn(h, r.Buckets)
 	var ended []string
@@ -122,8 +128,9 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 	h.SortReturn(name, healthySince, now)
 }
 
-// expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count
-// unless they are counted already.
+// expectReturns records that the given nodes, which the plan p fails over, are to be added back
+// automatically. It also adds them to h.Count, the number of automatic failovers, unless they are
+// counted already.
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	for _, name := range nodes {
@@ -135,9 +142,10 @@ func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	}
 }
 
-// nextReturn returns the pending return to store for a node after a failover. The node may already
-// have a pending return, either because an earlier failover left it in some buckets, or because it
-// has failed again before rejoining all its buckets.
+// nextReturn returns the record that says how a node is to be added back after the failover in the
+// plan p: see [catalog.PendingReturn]. The result takes any existing record of the node into
+// account. There is one if an earlier failover has skipped some of the node's buckets, or if the
+// node has failed again before it had rejoined them all.
 func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	before := f.Return(name)
 	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier, Planned: p.isHandover}
@@ -191,14 +199,18 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 	}
 }
 
-// rebalanceEnded updates h after an operator's rebalance. The argument replaced is the pending
-// rebuild that the rebalance has cancelled, if any. The argument isWhole means that the rebalance
-// was meant to balance all buckets, and that all active members are up.
+// rebalanceEnded updates h after a rebalance that an operator has started.
+//
+// Starting that rebalance may have cancelled a pending automatic rebuild, which is then passed in
+// the argument replaced. The rebuild is reinstated if the rebalance has failed before it moved
+// anything in some bucket. The argument isWhole means that the rebalance was meant to balance all
+// buckets, and that all active members are up.
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
 	if r.Outcome != cluster.Failed {
-		// The failbacks were removed when the rebalance began, but its own repairs may have demoted
-		// actives, and so recorded new ones.
+		// The rebalance has just chosen the actives of these buckets, so no failback may move them
+		// again. The buckets' failbacks were already removed when it began. But it also repairs the
+		// buckets, and a repair that replaces an active with a replica records a new failback.
 		endFailbacksIn(h, r.Buckets)
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced

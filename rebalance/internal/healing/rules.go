@@ -31,45 +31,52 @@ type facts struct {
 	// members that a bucket is waiting for. A bucket waits for a node if the node's failover has
 	// skipped that bucket.
 	Nodes []node
-	// Away are the failed-over members that have a pending return, and that no bucket is waiting
-	// for.
+	// Away are the failed-over members that the manager is to add back automatically. It leaves out
+	// those that some bucket is still waiting for, which are in the field Nodes.
 	Away []node
 	// Out are the failed-over members without a pending return.
 	Out []node
-	// Marked are the members that have a mark: their agents report a request to stop. Each of them
-	// is also in Nodes, Away or Out. If a node has asked for permission to stop and it isn't that
-	// node's turn yet, the mark only appears in this list. The node's entry in Nodes, Away or Out
-	// then has no mark.
+	// Marked are the members that are about to be stopped: their agents report a request to stop. The
+	// package calls such a request a mark.
+	//
+	// Each of these members also has an entry in Nodes, Away or Out, which normally shows the request
+	// too. The exception is a node that has asked for permission to stop, and is still waiting for
+	// its turn. Its request is only visible in this list, so that it doesn't affect other decisions.
 	Marked []node
-	// Survey has the facts that are slow to gather, and that are needed for a verdict on whether a
-	// node may stop. It is only set while a stop needs such a verdict, and it may be older than the
-	// rest of the snapshot.
+	// Survey has the slow-to-gather facts that are needed to judge whether the cluster can spare a
+	// node that is about to stop. It is only set while a request to stop is waiting for that
+	// judgement, and it may be older than the other fields.
 	Survey survey
-	// HasNewMembers means that the number of members, or of etcd's voters, has changed since the
-	// last snapshot. It is only set while there is a call for permission.
+	// HasNewMembers means that the number of the cluster's members, or of etcd's voting members, has
+	// changed since these facts were last gathered. It is only set while a node is asking for
+	// permission to stop.
 	HasNewMembers bool
 	// FailedOver names all failed-over members.
 	FailedOver []string
-	// Unfinished names the nodes whose automatic failover has begun in a bucket, but has left the
-	// node in some of that bucket's chains. The failover of these nodes is tried again.
+	// Unfinished names the nodes whose automatic failover is incomplete. It has begun in some bucket,
+	// but the node is still in some of that bucket's chains. The failover of these nodes is tried
+	// again.
 	Unfinished []string
-	// Buckets has the stored buckets. They are always read if there is a goal or a mark. Otherwise
-	// the field is nil if automatic failover is off, or if all nodes are healthy and no work is
+	// Buckets has the stored documents of all buckets, or nil if no decision needs them. They are
+	// always read for a call of [Service.Reconcile], and while a node has asked to stop. Otherwise
+	// they are only read if automatic failover isn't off, and a node is unhealthy or some work is
 	// pending.
 	Buckets []store.BucketDoc
-	// Ephemeral names the ephemeral buckets, and MinDurable those with a minimum durability. They
-	// are only set while an engine has exited, or a node is marked.
+	// Ephemeral names the ephemeral buckets, and MinDurable the buckets with a minimum durability
+	// level. Both are only set while an engine has exited, or a node has asked to stop.
 	Ephemeral, MinDurable []string
 	// KnowsDamage means that the fields Conflicts, Losses, Diverged, InSync and Refilling have been
-	// read. Otherwise they are empty, which proves nothing. They are read when a failover begins.
-	// If automatic add-back is on, they are also read while a return or a failback is pending, or a
-	// node is marked.
+	// filled in. If it is false, those fields are empty whatever the state of the cluster is.
+	//
+	// They are filled in when a failover begins. If automatic add-back is on, they are also filled in
+	// while a node is due to be added back, is due to get its actives back, or has asked to stop.
 	KnowsDamage bool
 	// Conflicts names the buckets with vbuckets for which an operator has to choose a copy.
 	Conflicts []string
 	// Losses has, by bucket, the occasions on which durable writes may have been lost.
 	Losses map[string][]cluster.PossibleLoss
-	// Diverged has each bucket's diverged copies.
+	// Diverged has, by bucket, the copies that are outside their chains, and have changes that the
+	// active lacks.
 	Diverged map[string]cluster.Divergence
 	// InSync names the buckets whose replicas are all proved to be in sync. That is expensive to
 	// find out, so the list stays empty unless a failback or a handover could begin.
@@ -79,8 +86,9 @@ type facts struct {
 	Refilling map[string][]string
 	// Findings has the copies that differ or are unreadable. It is read together with Buckets.
 	Findings map[string]findings.Bucket
-	// Healing is the stored state: the pending rebuild, returns and failbacks, the stored stops,
-	// and the incidents.
+	// Healing is this package's state in the store. It has the work that is still to be done:
+	// rebuilding replicas, adding nodes back, and moving actives back. It also lists the nodes that
+	// were stopped cleanly, and the recent incidents.
 	catalog.Healing
 	history
 	// Dates translates the times in Healing to this manager's clock.
@@ -89,19 +97,21 @@ type facts struct {
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
-	// Restarting means that a rolling restart is unfinished. Replacing means that a replacement of
-	// machines is unfinished.
+	// Restarting means that a rolling restart of the nodes has begun, and hasn't finished. Replacing
+	// means the same for an operation that replaces the cluster's machines.
 	Restarting, Replacing bool
-	// Held is why a bucket is held, or nil.
+	// Held is set if the manager refuses to change some bucket, for example because the store may be
+	// out of date. It names the first such bucket, and gives the reason.
 	Held error
 	// State is the orchestrator's state, and Run the kind of the running rebalance, if any.
 	State cluster.State
 	Run   rebalancer.Kind
-	// Retry is the kind of the failed rebalance that is waiting to be retried, if any.
+	// Retry is set while a failed rebalance is waiting to be retried. It says which kind of rebalance
+	// that is.
 	Retry rebalancer.Kind
-	// Unsettled means that the snapshot may be about to become outdated: a failover is being
-	// checked, or changes to Healing are still being stored. No automatic step starts from such a
-	// snapshot.
+	// Unsettled means that these facts may be about to change: the safety of a failover is being
+	// checked, or changes to the field Healing are still being written to the store. While it is set,
+	// the manager starts no step on its own.
 	Unsettled bool
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.
@@ -124,10 +134,12 @@ type node struct {
 	Witnesses []string
 	// BadDisk means that the node's disk has been failing for long enough to count as bad.
 	BadDisk bool
-	// Loading means that the node is failed over, and has been loading a bucket for some time.
+	// Loading means that the node is failed over and due to be added back, and that its engine is
+	// known to be still warming up a bucket.
 	Loading bool
-	// InRestartWindow means that the node has a stored stop that was written less than
-	// [restartTime] ago. The engine may not have stopped yet, may be off, or may already be back.
+	// InRestartWindow means that the node is expected to be restarting: the store has a record that
+	// the node is stopping, which was written less than [restartTime] ago. The engine may not have
+	// stopped yet, may be off, or may already be back.
 	InRestartWindow bool
 	// HasOldAgent means that the node's agent is older than 0.9, and so can't announce a stop.
 	HasOldAgent bool
@@ -176,26 +188,32 @@ func (f *facts) member(name string) node {
 	return node{}
 }
 
-// marked returns the named node from f.Marked. The node must be in that list.
+// marked returns the entry in f.Marked for a node that has asked to stop. It panics if the node
+// isn't in that list.
 func (f *facts) marked(name string) node {
 	return f.Marked[slices.IndexFunc(f.Marked, func(n node) bool { return n.Name == name })]
 }
 
-// addedBackNodes returns the nodes that were added back automatically, but not rebalanced in yet.
-// They still count towards max_nodes.
+// addedBackNodes returns the nodes that were added back automatically, but whose rebalance hasn't
+// completed yet. They still count towards max_nodes, the setting that limits how many nodes are
+// failed over automatically.
 func (f *facts) addedBackNodes() []string {
 	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
 
-// suspects returns the suspect nodes that count against the majority. Failed-over nodes are
-// excluded, even if a bucket is still waiting for them. Otherwise that one bucket could prevent the
-// next failover in all other buckets.
+// suspects returns the nodes that count as down when [facts.hasMajority] decides whether most nodes
+// are up. These are the nodes with a problem that a failover would solve.
+//
+// Failed-over nodes never count, even if their failover had to skip a bucket, which still depends
+// on them. Otherwise that one bucket could prevent the next failover in all other buckets.
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
-// rebootedNodes returns the nodes that have handed over and are healthy again, but haven't returned
-// to their buckets yet. Such a node can't return while another node is down, so it waits for the
-// failover of that other node. To keep it from preventing that very failover, a rebooted node
-// counts as up, and doesn't count towards max_nodes.
+// rebootedNodes returns the nodes that were failed over for a planned stop, and are healthy again,
+// but haven't rejoined their buckets yet.
+//
+// Such a node can't rejoin while another node is down, so it waits for the automatic failover of
+// that other node. To keep it from preventing that very failover, it counts as up when the majority
+// is checked, and doesn't count towards the limit max_nodes.
 func (f *facts) rebootedNodes() (names []string) {
 	for _, p := range f.Returns {
 		if p.Planned && f.member(p.Node).isHealthy() {

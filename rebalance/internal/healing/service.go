@@ -68,8 +68,10 @@ type Service struct {
 	Parts
 	// changing is locked while the settings are being changed.
 	changing sync.Mutex
-	// The process publishes its results in these two fields. The field decision has its latest
-	// decision about a failover, and the field latest has its latest decision about the next step.
+	// The package's process publishes its results in these two fields, for the service's methods to
+	// read. The field decision says whether the process last decided to fail nodes over, and if not,
+	// why. The field latest is its last choice of any other step, such as a rebuild, together with
+	// the facts behind that choice.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	latest   atomic.Pointer[decision]
 }
@@ -206,9 +208,13 @@ func (s *Service) Returns() (all []cluster.Return) {
 	return all
 }
 
-// Failbacks returns the nodes for [cluster.Status].Failbacks. Every handover stores failbacks, but
-// they are only needed if the handover ends without a failover. So no failbacks are reported during
-// a stop, and none for a node that is failed over or returning.
+// Failbacks returns the nodes that are waiting for their actives to be moved back to them, for
+// [cluster.Status].Failbacks.
+//
+// A failback is also stored whenever a node hands over its actives before a planned stop. But that
+// is only a precaution, for the case that the node then isn't failed over. So Failbacks returns
+// nothing while a stop is under way, and leaves out the nodes that are failed over or being added
+// back.
 func (s *Service) Failbacks() []string {
 	last := s.latestDecision()
 	if last.awaitsStop {

@@ -100,8 +100,9 @@ type bucketError struct {
 
 func (e *bucketError) Unwrap() error { return e.error }
 
-// prepareReturn adds the step's first node back if it is still failed over, and returns the order
-// for the rebalance that gives the step's nodes their vbuckets again.
+// prepareReturn prepares a step that brings failed-over nodes back. If next.nodes[0] is still
+// failed over, it adds that node back. It returns the order for the rebalance that gives all of
+// next.nodes their vbuckets again.
 func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalancer.Order, err error) {
 	if slices.Contains(next.basis.FailedOver, next.nodes[0]) {
 		err = s.saveDiverged(ctx, next)
@@ -123,8 +124,8 @@ func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalanc
 	return order, err
 }
 
-// leftBuckets returns the buckets that the step's first node has left. If the step is a return, the
-// result is limited to the buckets that the node rejoins in this step.
+// leftBuckets returns the buckets that the node s.nodes[0] is no longer part of. If s is a
+// [returnStep], the result is limited to the buckets that the node rejoins in this step.
 func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
 		if s.kind == returnStep {
@@ -134,12 +135,13 @@ func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	})
 }
 
-// saveDiverged saves the changes that only the step's first node has. If the step is a return,
-// saveDiverged also adds the node back, before any other operation can change the cluster.
+// saveDiverged saves the changes that the failed-over node next.nodes[0] has, but that the current
+// actives lack. If next is a [returnStep], saveDiverged also adds the node back, before any other
+// operation can change the cluster.
 func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	name := next.nodes[0]
-	// The node loads its buckets before the exclusive part, so that other operations can run during
-	// the warm-up.
+	// Let the node load its buckets first. That may take long, and no other operation can run during
+	// the call of Exclusively below.
 	for _, doc := range next.basis.leftBuckets(next) {
 		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
 			return &bucketError{warmUpError{err}, doc.Name}
@@ -148,9 +150,10 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	if err := s.interrupt(ctx, next); err != nil {
 		return err
 	}
-	// If ctx were passed to the orchestrator and ended, the orchestrator would stop waiting for the
-	// operation, but wouldn't cancel it. So we cancel the operation ourselves, and wait for it to
-	// finish. That way, two attempts never overlap.
+	// Two attempts at this step must never overlap. But if the context of Exclusively ends, it
+	// returns at once, and leaves the operation running. So pass it a context that never ends, and
+	// cancel the operation from inside when ctx ends. Exclusively then only returns once the
+	// operation has finished.
 	attempt := ctx
 	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -172,13 +175,16 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	})
 }
 
-// interrupt stops a running rebuild or failback, so that the step's first node can be added back.
-// That node must have loaded its buckets.
+// interrupt stops a running rebuild or failback, so that the failed-over node next.nodes[0] can be
+// added back. That node must have loaded its buckets.
 //
-// A rebuild is only stopped if the node still has at least half of its share of the missing data.
-// Otherwise the rebuild is faster, because it uses the disks of all surviving nodes. Each node gets
-// only one chance to stop the rebuild, so that a return that keeps failing can't starve the
-// rebuild.
+// A rebuild is only stopped if that node's old copies still have at least half of the data that the
+// rebuild has to copy. If several nodes are due to be added back, that threshold is divided by
+// their number. With less, the rebuild is faster than adding the node back, because it uses the
+// disks of all surviving nodes.
+//
+// Each node gets only one chance to stop the rebuild. Otherwise a node that keeps failing to rejoin
+// could keep the rebuild from ever finishing.
 func (s *Service) interrupt(ctx context.Context, next *step) error {
 	f, err := s.recheck(ctx, next)
 	switch {
@@ -209,7 +215,7 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 	return cmp.Or(err, errRebuilding) // a step that has failed doesn't interrupt again: see offerUrgently
 }
 
-// addBack makes the first node of a return an active member.
+// addBack makes the failed-over node next.nodes[0] an active member again.
 func (s *Service) addBack(ctx context.Context, next *step, docs []store.BucketDoc) error {
 	name := next.nodes[0]
 	if err := s.Orchestrator.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
@@ -233,7 +239,8 @@ func (s *Service) addBack(ctx context.Context, next *step, docs []store.BucketDo
 	return err
 }
 
-// command carries out a step towards the goal.
+// command carries out a step that [Service.Reconcile] has chosen to bring the cluster closer to the
+// wanted list of nodes.
 func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, error) {
 	control, wanted := s.Orchestrator, next.basis.Goal.Wanted
 	switch next.kind {

@@ -30,9 +30,10 @@ type survey struct {
 	Err    error
 }
 
-// keepSurveying starts a new survey once a second while any stop needs a verdict. When a new
-// request to stop appears, or a step of a handover ends, it starts a survey at once, because the
-// stop then waits for fresh facts.
+// keepSurveying keeps the [survey] fresh while the manager has to judge whether the cluster can
+// spare a node that has asked to stop. It normally starts a new survey once a second. It starts one
+// at once when a new request to stop appears, or when a step of a handover ends, because the
+// request then can't proceed without newer facts.
 func (p *process) keepSurveying(c *actors.Context, f *facts) {
 	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
 		p.survey = survey{}

@@ -12,11 +12,13 @@ import (
 )
 
 // This file carries out the failovers that [Service.Reconcile] needs. As in an automatic failover,
-// each bucket is decided separately. If a bucket would lose data, the nodes stay in that bucket,
-// which waits for them to come back. The nodes are failed over in the other buckets.
+// each bucket is decided separately. A bucket in which the failover would lose data is skipped: it
+// keeps the nodes in its map, and waits for them to come back. The failover goes ahead in the other
+// buckets.
 
-// failOverForGoal fails nodes over in every bucket in which that is safe. If any bucket has to
-// wait, it returns the refusal that the operator can override.
+// failOverForGoal carries out a failover for [Service.Reconcile]. If failing over next.nodes would
+// be unsafe in some buckets, it only fails them over in the others. It then returns the error with
+// which the full failover was refused, so that the operator can decide to override it.
 func (s *Service) failOverForGoal(ctx context.Context, next *step) error {
 	report, refusal := s.Orchestrator.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
 	switch {
@@ -60,8 +62,9 @@ func (g *goal) partialFailover(nodes []string) catalog.Failover {
 	return catalog.Failover{Kind: catalog.PartialFailover, FailoverRequest: request}
 }
 
-// safePart returns a plan for the buckets that the nodes can leave without a loss. If the argument
-// forecast is set, the check is only a dry run: see [failover.Failovers.CheckEach].
+// safePart plans a failover of the given nodes in only those buckets in which it loses no data. If
+// the argument forecast is set, this is a dry run. Otherwise safePart also records the state of the
+// copies, which the failover itself needs: see [failover.Failovers.CheckEach].
 func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, forecast bool) (p plan, err error) {
 	p.scope = failover.Scope{}
 	leaving := map[string][]string{}
@@ -84,10 +87,13 @@ func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, foreca
 	return p, err
 }
 
-// recordWaiting stores a pending return for the nodes of a plan, because a node's pending return
-// records which buckets wait for that node. If a node was failed over earlier, the list of waiting
-// buckets may only shrink. The node's copies may be outdated in any bucket in which its failover
-// has begun, so such a bucket must not begin to wait for it.
+// recordWaiting records which buckets a partial failover has skipped, so that these buckets wait
+// for its nodes to come back. The list is kept in each node's [catalog.PendingReturn], in the field
+// Without.
+//
+// If a node was already failed over, its list may only shrink. A bucket that isn't on the list may
+// already have begun to fail the node over. The node's copies may then be outdated, so that bucket
+// must not begin to wait for them.
 func recordWaiting(h *catalog.Healing, p plan, f *facts) {
 	for _, name := range p.nodes {
 		switch next := f.nextReturn(name, p); {

@@ -81,7 +81,9 @@ func (l *crashLoop) describe() string {
 		l.count, formatTime(l.first))
 }
 
-// restartDetector recognises a restart of an engine during which no connection was refused.
+// restartDetector recognises an engine restart that was too quick for any attempt to connect to be
+// refused, which is the usual sign of a restart. It relies on the engine having to load its buckets
+// again.
 type restartDetector struct {
 	// unready is the result of the latest check of the buckets. It has an entry for each bucket
 	// that the engine didn't serve, which is true if the engine was loading that bucket. isKnown is

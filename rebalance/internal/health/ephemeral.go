@@ -15,13 +15,15 @@ type Ephemeral struct {
 	// Above HighWatermark, a cache evicts documents down to LowWatermark. Both are percentages of
 	// the quota, and 0 unless the bucket is a cache.
 	LowWatermark, HighWatermark int
-	// Unevictable is the memory that a cache would still use after it has evicted all that it can.
-	// Engines only evict from active copies, and stop once those copies fit into their share of the
-	// low watermark.
+	// Unevictable is the memory that a bucket which deletes documents to make room would still use
+	// after it has evicted all that it can. Engines never evict from replicas. They evict from the
+	// active copies until these fit into their share of the low watermark, which is in proportion to
+	// their number.
 	Unevictable uint64
-	// Pinned is the estimated memory that a cache can't free because of durable writes. An engine
-	// keeps the prepare of a completed write for as long as it would keep a tombstone, and doesn't
-	// evict the document during that time. Since 0.9.
+	// Pinned is the estimated memory that can't be freed by eviction because of durable writes. After
+	// a durable write has completed, the engine keeps its prepare for as long as it would keep a
+	// tombstone, and doesn't evict the document during that time. Agents before release 0.9 don't
+	// report it.
 	Pinned uint64 `json:",omitempty"`
 }
 
@@ -34,8 +36,9 @@ func (m Memory) IsFullOfTombstones() bool {
 	return m.Used > m.Quota/10*7 && m.Ephemeral.Tombstones >= m.Used/2
 }
 
-// IsFullOfPrepares reports whether a cache is nearly full, and durable writes keep it from evicting
-// enough.
+// IsFullOfPrepares reports whether an ephemeral bucket that evicts documents is nearly full because
+// of durable writes. The engine can't evict a document while it still keeps the prepare of such a
+// write: see [Ephemeral].Pinned.
 func (m Memory) IsFullOfPrepares() bool {
 	return m.Used > m.Quota/100*85 && m.Ephemeral.Pinned > 0 && m.Ephemeral.Pinned+m.Ephemeral.Tombstones > m.Quota/4*3
 }

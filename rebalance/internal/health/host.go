@@ -47,7 +47,8 @@ func (m Machine) Expiring() []cluster.CertificateExpiry {
 // Report is what an agent says about its machine.
 type Report struct {
 	hoststat.Report
-	// Stop marks the node as stopping.
+	// Stop is set if a program on the machine has announced that it is about to stop the node's
+	// engine.
 	Stop handover.Stop `json:"stop,omitzero"`
 	// Expiring lists the machine's certificates that expire within two weeks. Agents before 1.3
 	// don't report it.

@@ -49,7 +49,8 @@ type machine struct {
 	// interval is the time between two checks of a node that answers.
 	interval time.Duration
 	nodes    map[string]*node
-	// order has the names of the nodes in the given order.
+	// order has the names of the nodes, in the order in which they were last passed to
+	// [machine.tick].
 	order []string
 	// running is when the manager was last known to be running, as opposed to suspended.
 	running time.Time
@@ -288,10 +289,12 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 	return m.updateState(n, now)
 }
 
-// handleDisconnect handles the end of a connection. Only the next attempt to connect reveals the
-// cause. That attempt starts at once, unless the connection was very short-lived. Even then the
-// delay has to be short: an engine that has crashed may soon be back and repaired, and its crash
-// would then go unnoticed.
+// handleDisconnect handles the end of a connection, and schedules the next attempt to connect. Only
+// that attempt reveals why the connection has ended.
+//
+// The attempt starts at once, unless the connection was very short-lived. Even then it is only
+// delayed briefly. An engine that has crashed may soon be serving again, and an attempt that came
+// after that would see no sign of the crash.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -447,8 +450,9 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	return []effect{changed{Change{before, n.Node}}}
 }
 
-// silentSince returns when a node became unresponsive: the time at which it last sent something or,
-// if that was long before the current check, the start of the check.
+// silentSince returns when a node became unresponsive. That is normally when it last sent
+// something. But if that was long before the check that it hasn't answered, silentSince returns the
+// start of that check, because the node wasn't checked in between.
 func (m *machine) silentSince(n *node) time.Time {
 	if n.heard.After(n.asked.Add(-2 * m.interval)) {
 		return n.heard

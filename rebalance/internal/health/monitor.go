@@ -385,8 +385,8 @@ func (p *process) ask(c *actors.Context, name string) {
 	})
 }
 
-// inspectLimit is the timeout for checking the buckets of a node. Until the first check on a
-// connection, the node's state does not change.
+// inspectLimit is the timeout for checking the buckets of a node. After a new connection, the node
+// keeps its previous state until the first such check has ended, so this also limits that delay.
 const inspectLimit = 3 * time.Second
 
 func (p *process) inspect(c *actors.Context, e inspect) {

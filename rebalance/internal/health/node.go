@@ -51,7 +51,8 @@ type Node struct {
 	// withoutTraffic is a space-separated list of the buckets that have refused all writes for a
 	// while.
 	withoutTraffic string
-	// lookups is the last result of [Options].Lookups.
+	// lookups describes a problem with resolving the node's host name, or is empty. It is the last
+	// result of [Options].Lookups.
 	lookups string
 	Facts
 }
@@ -95,7 +96,8 @@ func (n Node) RefusesTraffic(bucket string) bool {
 	return n.State == cluster.NodeUp && slices.Contains(strings.Fields(n.withoutTraffic), bucket)
 }
 
-// OnlyLacksMemoryFor reports whether a bucket is among [Node].FullBuckets.
+// OnlyLacksMemoryFor reports whether the given bucket is out of memory on the node, while the
+// node's disk works.
 func (n Node) OnlyLacksMemoryFor(bucket string) bool {
 	return slices.Contains(strings.Fields(n.FullBuckets), bucket)
 }

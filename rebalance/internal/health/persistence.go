@@ -42,8 +42,9 @@ type backlog struct {
 	copies map[uint16]workercmd.Copy
 	load   string
 	polled time.Time
-	// marks has the marks that each copy has yet to persist, oldest first. It has no entry for a
-	// copy that has everything on disk.
+	// marks shows how long each copy's changes have been waiting for the disk. Each [mark] is a seqno
+	// that the copy had reached at some time, and hasn't persisted yet. The lists are keyed by
+	// vbucket, oldest first. A copy that has everything on disk has no entry.
 	marks map[uint16][]mark
 	// advanced is the time of the latest poll that found a higher persisted seqno in any copy.
 	advanced time.Time
@@ -72,7 +73,9 @@ func (b *backlog) observe(answer workercmd.Copies, now time.Time) {
 	}
 }
 
-// follow drops the marks that a copy has persisted, and marks its newer changes.
+// follow updates b.marks for one copy after a poll. It drops the seqnos that the copy has persisted
+// by now. If the copy still has unpersisted changes, and a new entry is due, it records the copy's
+// high seqno with the current time.
 func (b *backlog) follow(vb uint16, c workercmd.Copy, now time.Time) {
 	marks := b.marks[vb]
 	for len(marks) > 0 && marks[0].seqno <= c.Persisted {

@@ -19,8 +19,9 @@ const (
 	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging
 	// disk reports no errors.
 	diskHangTimeout = 10 * time.Second
-	// trafficTimeout is how long a bucket may refuse clients. The manager itself disables traffic
-	// for a moment in a flush or a failover, and a restarted engine waits for the janitor.
+	// trafficTimeout is how long a bucket may have its traffic disabled before that is reported as a
+	// problem. Shorter periods are normal: the manager itself disables traffic for a moment in a
+	// flush or a failover, and a restarted engine has to wait for the janitor to enable it.
 	trafficTimeout = 15 * time.Second
 )
 
@@ -91,7 +92,9 @@ func (c failureCounters) diskFailure() string {
 
 func (c failureCounters) refusesWrites() bool { return c.checked.Sub(c.refusedAll) < failureWindow }
 
-// outOfMemory returns [Node].FullBuckets, which is empty if a disk fails.
+// outOfMemory returns the buckets that lack memory, separated by spaces, for [Node].FullBuckets.
+// That field is only for nodes whose sole problem is memory, so the result is empty if any bucket
+// has a disk failure.
 func outOfMemory(all map[string]failureCounters) string {
 	var buckets []string
 	for _, bucket := range slices.Sorted(maps.Keys(all)) {

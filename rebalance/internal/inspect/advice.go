@@ -90,8 +90,9 @@ func adviceForSwappedAgents(
 	return remedies(advice.Exchanged(addrs))
 }
 
-// allowForFailover adapts the advice for nodes that are down to a failover that is running, or that
-// the manager may start.
+// allowForFailover adjusts the advice in a status to take failovers into account. While a failover
+// is running, it removes the advice to run commands, which would be refused. If nodes are down that
+// the manager is going to fail over automatically, it changes the advice about them to say so.
 func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf func(node string) health.Node) {
 	var down []string
 	for _, n := range status.Nodes {
@@ -120,10 +121,11 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 	}
 }
 
-// evadesFailover reports whether waiting for a node's automatic failover may never end. A flapping
-// node restarts the failover's timer each time it comes back. For an engine in a crash loop, the
-// timer counts from the first crash instead. So if that timer has expired and the node still hasn't
-// been failed over, something else is preventing the failover.
+// evadesFailover reports whether a node that is down may never be failed over automatically. The
+// argument after is how long a node must be down before that happens. There are two such cases:
+//   - The node is flapping, so the wait starts anew each time that it comes back.
+//   - The engine is in a crash loop, for which the wait counts from the first crash, and that wait
+//     is already over. Something else must then be preventing the failover.
 func evadesFailover(n health.Node, after time.Duration) bool {
 	if n.CrashingSince.IsZero() {
 		return n.IsFlapping
@@ -156,8 +158,9 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 	return cluster.Remedy(advice.NodesDown(down))
 }
 
-// adviceForMaintenance says how a restarted engine gets its buckets back while a maintenance window
-// is open.
+// adviceForMaintenance returns advice if an engine has restarted during a maintenance window, and
+// so lacks its buckets. Nothing is repaired automatically during the window, so the operator has to
+// end it, or run the janitor.
 func adviceForMaintenance(status cluster.Status, docs []store.BucketDoc) []cluster.Remedy {
 	lacksBuckets := func(n cluster.NodeStatus) bool {
 		return n.Problem == cluster.NodeNoBucket && len(catalog.InMaps(docs, []string{n.Node})) > 0
@@ -238,8 +241,9 @@ func adviceForMissingCopies(
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
-		// Don't rely on the function safe while a node is restarting. It assumes that a remaining
-		// node which is down still has all its data.
+		// Only advise completing the node's failover if that loses no data, which the function safe
+		// checks. But that function assumes that every other node still has all its data, even if it is
+		// down. A restarting node may have lost some, so give no such advice during a restart.
 		case !restarting && safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
@@ -292,8 +296,9 @@ type plans struct {
 	// halfBack means that a node was added back, but needs an operator to rejoin its
 	// remaining buckets.
 	halfBack bool
-	// The field leaving lists the nodes that are being removed, and the field finish is the advice
-	// that completes their removal. Both are nil while the cluster may still need these nodes.
+	// The field leaving lists the nodes that an operator's unfinished rebalance is taking out. The
+	// field finish is the advice on how to complete that rebalance. Both are nil while the cluster
+	// may still need these nodes.
 	leaving []string
 	finish  []cluster.Remedy
 }
@@ -335,7 +340,9 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	return p
 }
 
-// adviceForStoppedFailover says how to continue a graceful failover that a handover has stopped.
+// adviceForStoppedFailover returns advice if an operator's graceful failover was interrupted,
+// because another node had to hand over its actives before a planned stop. The advice says how to
+// continue the failover.
 func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []cluster.Return) ([]cluster.Remedy, error) {
 	l := in.Members.Latest().Healing.Leaving
 	nodes := lists.Intersect(l.Nodes, settings.NamesOf(in.Members.Active()))
@@ -355,8 +362,9 @@ func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []clu
 	return remedies(advice.StoppedFailover(nodes)), nil
 }
 
-// isRebuildStuck reports whether the rebuild has failed while there are diverged copies, which no
-// retry will delete.
+// isRebuildStuck reports whether retrying the failed rebuild of replicas is unlikely to help. That
+// is so while the janitor keeps copies with changes that their actives lack, because no retry will
+// delete those copies.
 func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
 	pending, repairs := in.Members.Latest().Healing.Rebuild, in.Snapshot().Repairs
 	return pending != nil && pending.Failures > 0 &&
@@ -371,7 +379,9 @@ func (p plans) remaining() []cluster.Remedy {
 	return p.finish
 }
 
-// reconcile replaces or drops the advice that would cancel the plans.
+// reconcile adapts a list of advice to the work in p, which the manager or an operator has already
+// decided on. It replaces or drops each piece of advice that would cancel that work if the operator
+// followed it.
 func (p plans) reconcile(ways []cluster.Remedy) (kept []cluster.Remedy) {
 	for _, way := range ways {
 		addsBack := func(node string) bool { return way.Command == advice.FailedOver(node).Command }

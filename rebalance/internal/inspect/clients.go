@@ -36,13 +36,14 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 	problems := slices.Clone(in.ClientCheck().Problems)
 	for _, doc := range docs {
 		if in.Guard.Problem(nodes.Change, doc.Name, "") != nil {
-			// Skip a held bucket. The status already reports the hold, and the bucket's stored map
-			// may be wrong.
+			// The manager refuses to change this bucket, and the status already reports that. Skip the
+			// bucket, because its stored map may be wrong.
 			continue
 		}
 		for _, node := range doc.Servers {
-			// If the node has a problem of its own, such as a full disk, the manager itself may be
-			// keeping clients out. That problem is then the cause, and has its own cure.
+			// Only report disabled traffic if the node has no other problem. With a problem such as a
+			// full disk, the manager itself may be keeping clients out. That problem is then the real
+			// cause, and the status gives separate advice for it.
 			n := in.Health.Node(node)
 			if n.Problem == "" && n.RefusesTraffic(doc.Name) && summarise(doc).Nodes[node].Active > 0 {
 				text := fmt.Sprintf("%s: its engine refuses all writes to bucket %q, because traffic is disabled there", node, doc.Name)

@@ -219,7 +219,9 @@ func dropRepeated(e *cluster.Explanation) {
 	}
 }
 
-// explainHeld says why the janitor leaves the vbucket unchanged.
+// explainHeld says why the janitor doesn't repair the vbucket, if it doesn't. The manager may
+// refuse to change the whole bucket, the janitor may have found no safe repair, or the vbucket may
+// be lost.
 func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Finding) {
 	if f.hold != nil {
 		finding := cluster.Finding{Code: cluster.FoundBucketHeld, Text: "The whole bucket is left alone: " + f.hold.Error()}
@@ -283,8 +285,9 @@ func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 	return f.recoveryAdvice()
 }
 
-// chooseAmong returns the advice if only nodes outside the chain have data. The copy with the most
-// data comes first.
+// chooseAmong returns the advice for a vbucket whose data is only on the given nodes, which are
+// outside its chain. The advice offers each of their copies for promotion, starting with the copy
+// that has the highest seqno.
 func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	if len(f.doc.Map[f.vb].Members()) > 0 {
 		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
@@ -349,8 +352,8 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 	return found
 }
 
-// explainStates finds copies that are not in the state that the map wants. During a
-// move that is normal.
+// explainStates reports the copies whose state doesn't match their role in the map. It reports
+// nothing while the vbucket is moving, because such mismatches are normal then.
 func (f *vbucketFacts) explainStates(e *cluster.Explanation) (found []cluster.Finding) {
 	if e.Move != nil {
 		return nil
@@ -371,8 +374,9 @@ func (f *vbucketFacts) explainStates(e *cluster.Explanation) (found []cluster.Fi
 	return found
 }
 
-// repairAdvice returns how to get the janitor to repair the vbucket. It returns nothing if the
-// janitor holds the vbucket, because another run wouldn't help.
+// repairAdvice returns advice on how to get the janitor to repair the vbucket. It returns nothing
+// if the janitor deliberately leaves the vbucket or its whole bucket unchanged, because another run
+// wouldn't help.
 func (f *vbucketFacts) repairAdvice() []cluster.Remedy {
 	if f.hold != nil || f.manager.Repairs[f.doc.Name].Bucket.Held[f.vb] != nil {
 		return nil
@@ -403,7 +407,8 @@ func (f *vbucketFacts) explainStreams(e *cluster.Explanation) (found []cluster.F
 	return found
 }
 
-// explainDiverged finds copies that are kept because of their data.
+// explainDiverged reports the copies that no chain needs, but that the janitor keeps because they
+// have changes that the active lacks.
 func (f *vbucketFacts) explainDiverged(e *cluster.Explanation) (found []cluster.Finding) {
 	for _, c := range f.manager.Repairs[e.Bucket].Bucket.KeptChanges {
 		if c.VB != e.VB {

@@ -50,8 +50,8 @@ func (in *Inspector) fileWarnings(ctx context.Context, doc store.BucketDoc, node
 	return append(compactionWarnings(doc, found, in.failingCompactions(doc)), loadWarnings(doc.Name, found, nodes)...), err
 }
 
-// compactionWarnings returns the warnings about failing compactions. The files of a node that need
-// the same cure share one warning.
+// compactionWarnings returns the warnings about files whose compactions keep failing. If several
+// files on a node would get the same advice, they are combined into one warning.
 func compactionWarnings(doc store.BucketDoc, found findings.Bucket, failing []compaction.Failure) (warnings []cluster.NodeWarning) {
 	type cure struct {
 		node, keep string
@@ -86,8 +86,10 @@ func compactionWarnings(doc store.BucketDoc, found findings.Bucket, failing []co
 	return warnings
 }
 
-// loadWarnings names the faulty copies on nodes that haven't loaded their buckets. Once such a node
-// is failed over, nothing else in the status mentions them.
+// loadWarnings warns about nodes that are still loading their buckets, or have failed to, and that
+// have copies which were earlier found to be unreadable or wrong. The files of those copies may be
+// what keeps the bucket from loading. Once such a node is failed over, nothing else in the status
+// mentions them.
 func loadWarnings(bucket string, found findings.Bucket, nodes []cluster.NodeStatus) (warnings []cluster.NodeWarning) {
 	for _, n := range nodes {
 		if n.Problem != cluster.NodeWarmupOOM && n.Problem != cluster.NodeWarmingUp {

@@ -62,14 +62,15 @@ type Parts struct {
 		Memory(node, bucket string) health.Memory
 		Unpersisted(node, bucket string) (age time.Duration, isKnown bool)
 	}
-	// ClientCheck returns what the attempts to connect as a new client have found.
+	// Engines sends commands to the engines. This package only sends commands that change nothing.
 	ClientCheck func() clientcheck.Report
 	// Engines is only used for queries.
 	Engines      enginecmd.Send
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
-	// AgentAnswers reports whether the agent that answers at node's agent address belongs to the
-	// node named other.
+	// AgentAnswers helps to detect mixed-up addresses. Given the names of two nodes, it reports
+	// whether the first node's agent answers at the address that is configured for the second node's
+	// agent.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
 	// Differences lists the engines whose settings for a bucket differ from those in the store.

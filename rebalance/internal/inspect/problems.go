@@ -61,7 +61,10 @@ func nodesOf(err error) (names []string) {
 	return lists.Exclude(names, "")
 }
 
-// awaitedNode returns [cluster.HeldVBucket].Node, given the reason why the vbucket is held.
+// awaitedNode returns a node that the janitor is waiting for before it can repair a vbucket, for
+// [cluster.HeldVBucket].Node. The argument held is the janitor's reason for not repairing the
+// vbucket. If that reason names several nodes, awaitedNode prefers one that is down. If it names
+// none, the result is "".
 func awaitedNode(held error, statuses []cluster.NodeStatus) string {
 	awaited := nodesOf(held)
 	for _, n := range statuses {

@@ -13,9 +13,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// offerRebuild inserts advice to rebuild before the advice to rebalance, if the surviving nodes can
-// restore durable writes, and a replacement node has been or may be added. It doesn't if a node has
-// been added back, because reusing that node's copies is faster.
+// offerRebuild adds the advice to rebuild the missing replicas on the surviving nodes first, ahead
+// of the advice to rebalance. That restores durable writes sooner than waiting for a new node to
+// receive all the data.
+//
+// The advice is only added if the surviving nodes are enough for durable writes, and a replacement
+// node has been or may be added. It isn't added if a failed-over node has been added back, because
+// reusing that node's copies is faster.
 func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, ways []cluster.Remedy) []cluster.Remedy {
 	i := slices.Index(ways, cluster.Remedy(advice.TooFewReplicas()))
 	if i < 0 || in.AutoFailover.Status().Rebuild != nil {

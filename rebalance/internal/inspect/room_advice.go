@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-// adviceForRoom returns the steps to take before an advised rebalance, if the rebalance would be
-// refused because the missing replicas don't fit into their bucket's quota.
+// adviceForRoom handles the case that the status advises a rebalance to build missing replicas, but
+// that the replicas don't fit into their bucket's memory quota. The rebalance would then be
+// refused, so adviceForRoom returns advice on how to make room first.
 func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy) {
 	if !slices.ContainsFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command == advice.TooFewReplicas().Command }) {
 		return nil

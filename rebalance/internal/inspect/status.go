@@ -102,8 +102,9 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// Don't report two kinds of held vbucket. One was waiting for nodes that are up or
-			// failed over by now. The other is a lost vbucket, which already shows in the map.
+			// The janitor has left this vbucket unrepaired. That needs an operator's decision, with two
+			// exceptions. If the janitor was waiting for nodes, those are up or failed over by now. And
+			// if the vbucket is lost, the map already shows that.
 			kind := cluster.KindOfHold(why)
 			held = held || (kind != cluster.HeldWaiting && kind != cluster.HeldLost)
 			waited = waited || kind == cluster.HeldWaiting
@@ -111,15 +112,16 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	}
 	plans := in.plans(ctx, docs, status.Returns)
 	if status.Advice == nil && settled {
-		// A node that the manager will add back doesn't count as available, so that its absence
-		// gets the same advice as if it were down.
+		// Leave out the nodes that the manager will add back by itself, so that the operator isn't
+		// advised to add them back. The advice is then the same as if those nodes were down.
 		available := slices.DeleteFunc(slices.Clone(status.Nodes), func(n cluster.NodeStatus) bool {
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
-			// Until the janitor has seen the nodes that have just returned, the manager's knowledge
-			// of what a failover would lose is outdated, so a failover may be refused. Adding the
-			// node back works during that time too.
+			// This function reports whether it is safe to advise failing the node over. If the janitor's
+			// last run had to wait for nodes that are back by now, the manager's knowledge of what a
+			// failover would lose is outdated, and the failover may be refused. So don't advise it if the
+			// node can be added back instead, which works during that time too.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false
@@ -214,8 +216,9 @@ func (in *Inspector) documents(b cluster.BucketStatus) *uint64 {
 	return &sum
 }
 
-// toMove counts the vbuckets of a bucket that still have to move, in the running
-// rebalance if there is one.
+// toMove counts the vbuckets of a bucket that a rebalance would have to move. If a rebalance is
+// running, it counts those that this rebalance has yet to move. The second result is true if the
+// count isn't known yet.
 func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, now orchestrator.View) (n int, planning bool) {
 	if now.State == cluster.FailingOver { // the map is about to change, and planning would take CPU time from the failover
 		return 0, true

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// tombstoneProblems says on which servers a bucket has little room for documents because of its
-// tombstone age.
+// tombstoneProblems reports the servers on which an ephemeral bucket has little room for documents,
+// because its memory is full of tombstones, or of the prepares of durable writes. The engine keeps
+// both for as long as the bucket's tombstone age says.
 func (in *Inspector) tombstoneProblems(doc store.BucketDoc) (problems []cluster.HealthProblem) {
 	check := func(isFull func(health.Memory) bool, format string) {
 		full := slices.DeleteFunc(slices.Clone(doc.Servers), func(node string) bool {

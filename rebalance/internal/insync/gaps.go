@@ -94,9 +94,9 @@ func (t *Tracker) closeGap(key Key) {
 	delete(t.goals, key)
 }
 
-// MayRollBack records that a copy counts as having forgotten until it has caught up again. It must
-// be called before the copy is allowed to lose writes that it has confirmed, by a rollback or by
-// being deleted.
+// MayRollBack records that a copy may lose writes that it has already confirmed to its active. It
+// sets [Gap].Forgot, so that no failover relies on the copy until it has caught up again. Call it
+// before allowing the copy to be rolled back or deleted.
 func (t *Tracker) MayRollBack(key Key) {
 	t.setGap(key, Gap{Since: t.gaps[key].Since, Forgot: true})
 	delete(t.goals, key)
@@ -130,8 +130,9 @@ type poll struct {
 	// restarts says, for each node that has answered, whether and how its engine has restarted
 	// since the previous poll.
 	restarts map[string]restart
-	// suspect means that an engine may have crashed after clients could write to the bucket. The
-	// bucket may then have had documents, even if no copy has any now.
+	// suspect means that a crash may have wiped out everything that clients wrote: an engine may have
+	// crashed after clients could write to the bucket. So even if all copies are empty now, the
+	// tracker can't assume that there was nothing to lose.
 	suspect bool
 }
 
@@ -237,10 +238,12 @@ func (t *Tracker) judge(p *poll) disks {
 	return disks
 }
 
-// track reports whether the bucket's gaps are being tracked. If they aren't yet, it first starts
-// the tracking if clients may have written to the bucket by now. Clients may have written if a copy
-// has documents, if all actives serve clients, or if a crash may have wiped out the clients'
-// writes.
+// track reports whether the tracker records gaps for this bucket. A new bucket has nothing to lose,
+// so it gets no gaps at first. track turns the recording on as soon as a poll shows that clients
+// may have written to the bucket. Any of these signs is enough:
+//   - A copy has documents.
+//   - All actives serve clients.
+//   - An engine may have crashed, and so may have wiped out what clients wrote.
 func (t *Tracker) track(p *poll) bool {
 	if t.tracking && !t.recordLost {
 		return true
@@ -250,8 +253,9 @@ func (t *Tracker) track(p *poll) bool {
 		vb := uint16(i)
 		served = served && p.serves(vb, chain.Active())
 		if t.recordLost && p.serves(vb, chain.Active()) {
-			// The unreadable record has given every copy a gap. But this active serves clients, so
-			// any loss was dealt with before its node was admitted.
+			// The stored record was unreadable, so every copy was given a gap as a precaution. This
+			// active doesn't need one, because it serves clients. A manager only lets clients onto a node
+			// after it has dealt with any loss there.
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -301,14 +305,15 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The gap is only marked as undecided if this restart is the only reason to think that the
-		// copy has lost confirmed writes. The answers of the other copies can disprove a suspicion
-		// that comes from the restart, but they can't disprove any other reason.
+		// The copy may have lost writes in a restart. If the answers of the other copies could still
+		// show that it hasn't, the gap is marked as undecided. That requires the restart to be the only
+		// reason to suspect a loss, because those answers can't disprove any other reason.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):
-		// The suspicion is disproved. An active is then in sync again, but a replica stays behind
-		// until it has shown that it has caught up.
+		// The copy was suspected of having lost writes in a restart, but the other copies have now
+		// shown that it hasn't. If it is the active, it is in sync again. A replica keeps a gap until
+		// it has shown that it has caught up.
 		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
 	case !behind && (lagging || (c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c))):
 		return Gap{Since: since}, true

@@ -30,7 +30,9 @@ func (t *Tracker) StreamsInterrupted(node string, at time.Time) {
 	t.node(node).interruption = interruption{at: at}
 }
 
-// noteResumed records which streams of interrupted nodes are back.
+// noteResumed updates the [interruption] of each node whose incoming streams may have ended. It
+// records which of those streams the poll shows to be open again, and ends the interruption once
+// they all are.
 func (t *Tracker) noteResumed(p *poll) {
 	for name, answer := range p.Answers {
 		switch n := t.node(name); {

@@ -29,14 +29,16 @@ const (
 	// It is longer than the time between two NOOPs on a working link, so an idle link doesn't look
 	// as if it hung.
 	maxLag = 3 * time.Second
-	// maxProofAge limits the age of a replica's proof when its active is lost. The replica only
-	// stays in sync if it is proved to have every change up to this long before the loss. The limit
-	// is two poll intervals, because the replica may not have reached the latest snapshot yet. The
-	// time of the loss is only known to the second, which is why a failover may lose the plain
-	// writes of the last 5 s.
+	// maxProofAge decides whether a replica still counts as in sync once its active is lost. The
+	// replica must be proved to have every change that was made more than maxProofAge before the
+	// loss. The value is two poll intervals rather than one, because even a healthy replica may not
+	// yet have reached the seqno that the active had at its last poll.
+	//
+	// The time of the loss is only known to within a second. Adding that second gives the guarantee
+	// that a failover loses at most the last 5 s of non-durable writes.
 	maxProofAge = 2 * WatchInterval
-	// snapshotSpacing is the least time between two snapshots that are both kept. It bounds the
-	// number of snapshots when polls follow each other closely.
+	// snapshotSpacing is the minimum time between two polls whose results are both kept as a
+	// [snapshot]. It bounds the number of snapshots when polls follow each other closely.
 	snapshotSpacing = 500 * time.Millisecond
 )
 
@@ -49,8 +51,8 @@ type snapshot struct {
 	copies map[uint16]workercmd.Copy
 }
 
-// aheadOf reports whether the snapshot shows an active copy of vb with changes that the given
-// replica still lacks.
+// aheadOf reports whether the given replica still lacks changes that the active of vb had when s
+// was recorded. It returns false if the copy of vb in s isn't active.
 func (s snapshot) aheadOf(vb uint16, replica workercmd.Copy) bool {
 	return s.copies[vb].State == mcbp.VBucketActive && replica.Complete < s.copies[vb].HighSeqno
 }
@@ -92,26 +94,32 @@ func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 	})
 }
 
-// Admitted records that a restarted node admits clients from now on.
+// Admitted records that a restarted node has begun to serve clients, at the time given by now.
 func (t *Tracker) Admitted(name string, now time.Time) {
-	// Clients have written nothing to this incarnation yet, so an empty snapshot stands for its
-	// state. Every replica has reached that snapshot.
+	// Replicas are checked for lag against the seqnos in their active's snapshots. Clients have
+	// written nothing since the restart, so replace those snapshots with one that has no seqnos. No
+	// replica counts as lagging behind it.
 	t.node(name).snapshots = []snapshot{{at: now}}
 	t.ForgetRefusal(name)
 }
 
-// LastHeard records when a node last sent something before it went down, and so until when it may
-// have served clients. The time may be zero if it is unknown. LastHeard does nothing if the node's
-// incarnation was never admitted.
+// LastHeard records when a node last sent something before it went down. The node may have served
+// clients until then, so its replicas must have kept up until then. Pass the zero time if the time
+// is unknown.
+//
+// LastHeard does nothing if clients were never let in since the node last loaded the bucket,
+// because the node then took no writes.
 func (t *Tracker) LastHeard(name string, at time.Time) {
 	if n := t.node(name); !t.wasNeverAdmitted(name) {
 		n.serving = later(n.serving, at)
 	}
 }
 
-// MayServe records that an unresponsive node, which is not known to be down, may be serving clients
-// now. It does nothing if a time at which the node served clients is already known, or if the
-// previous manager saw the node go down.
+// MayServe is for a node that doesn't answer the manager, but may still be running. If nothing
+// shows when that node last served clients, MayServe records that it may be serving them now.
+//
+// It does nothing if such a time is already recorded, or if the previous manager saw the node go
+// down.
 func (t *Tracker) MayServe(name string, now time.Time) {
 	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
 		t.LastHeard(name, now)
@@ -185,19 +193,20 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
-		// The verdict can wait. When the replica answers again, it may bring proof that it kept up.
-		// If the active serves clients again before that, the rules for a serving active apply
-		// instead.
+		// Neither the replica nor its active has answered, so don't count the replica as lagging yet.
+		// When it answers again, it may bring proof that it kept up. If the active serves clients again
+		// before that, the check at the top of this function applies instead.
 		return false
 	case lastState == mcbp.VBucketDead:
 		return false // a dead copy took no writes that the replica could have missed
 	case replica.State == mcbp.VBucketActive, wasActive:
-		// The copy that the map names as a replica is active, or was active before it restarted. So
-		// it has taken over in a move that the map doesn't show yet, and has received every change.
+		// The map names this copy as a replica, but it is active, or was active before its node
+		// restarted. So a move has already made it take over, and hasn't updated the map yet. A
+		// takeover transfers every change, so the copy lacks nothing.
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
-		// The active has lost nothing in its restart, and the replica isn't known to lack any of
-		// its changes.
+		// The active has restarted, but is still in sync, so it has lost nothing. The replica either
+		// has all the active's changes, or hasn't answered, so there is no sign that it lags.
 		return false
 	}
 	lost, judged := t.lostAt(p.At, c)
@@ -213,8 +222,9 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	}
 	replica, until := latest.copies[c.VB], t.inSyncUntil(c.Node)
 	if until.Equal(t.node(c.Node).storedUntil) {
-		// The previous manager has stored this time, and its clock may have been ahead of ours. So
-		// the time is no proof.
+		// This time was loaded from the store, so it was read from the previous manager's clock. That
+		// clock may have been ahead of ours, so the time doesn't prove how recently the replica was up
+		// to date.
 		until = time.Time{}
 	}
 	if replica.Lag > 0 {
@@ -228,18 +238,19 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when a replica's active stopped serving clients. If this manager has never seen
-// the active serve, the time must come from the agent of a third node. The replica's own agent is
-// no witness, because its link may have hung while the active still served. Without a witness,
-// lostAt assumes that the active has served until now.
+// lostAt returns when the active of the replica c stopped serving clients.
 //
-// If the result judged is true, the replica needs no new proof, because the stored gaps already say
-// whether it kept up. That is so in two cases:
+// If this manager has never seen the active serve, it relies on when the agents of other nodes last
+// heard from the active. At least one of those must be a third node. The replica's own report isn't
+// enough, because its link may have hung while the active still served. Without a third node's
+// report, lostAt assumes that the active has served until now.
 //
+// The second result is true if the caller needn't check whether the replica kept up, because the
+// stored gaps already answer that question. That is so in two cases:
 //   - The previous manager saw the active go down while the replica was answering, and nobody has
 //     heard from the active since.
-//   - The active has admitted no clients since it refused admission, and the replica's node isn't
-//     gone.
+//   - The active's engine has refused the command to admit clients, and has served none since. In
+//     addition, the replica's node must have answered the last poll, or been heard by other nodes.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false

@@ -15,13 +15,19 @@ import (
 
 // This file works out what a failover would lose, and keeps the history of possible losses.
 
-// Lacks returns the loss that is possible if only the given survivors are left of a vbucket's
-// chain, or nil if nothing can be lost. The caller has to fill in the loss's list of vbuckets.
+// Lacks returns what a failover of a vbucket may lose, or nil if it can lose nothing. The argument
+// survivors lists the members of the chain that would remain. The caller has to fill in the loss's
+// list of vbuckets.
 //
-// Nothing can be lost if two conditions hold: a survivor is in sync, and the voters that are lost
-// or have forgotten are not a majority. The second condition is needed because a majority can
-// acknowledge durable writes without the survivors. The nodes that seem lost may merely be cut off,
-// and may have acknowledged such writes since the survivors were last known to be complete.
+// Nothing can be lost if two conditions hold:
+//   - At least one survivor is in sync.
+//   - The unreliable voters are not a majority. A voter is a copy that the active may count towards
+//     the majority for a durable write. It is unreliable if it isn't a survivor, or if it may have
+//     lost writes that it has confirmed.
+//
+// The second condition is needed because any majority can acknowledge a durable write that no
+// reliable survivor has. The nodes that seem lost may merely be cut off, and may have acknowledged
+// such writes since the survivors were last known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -47,9 +53,10 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	return loss
 }
 
-// otherVoters counts the voters of a vbucket that a failover can't rely on. These are all voters,
-// except the survivors that still have every write that they have confirmed. The result departed is
-// as in [Tracker.voters].
+// otherVoters counts the copies that may have confirmed a vbucket's durable writes, but that a
+// failover can't rely on to still have them. It starts from all voters, and subtracts the survivors
+// that still have every write that they have confirmed. It also returns the voters that have left
+// the chain, as [Tracker.voters] does.
 func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
 	count, departed = t.voters(vb, chain)
 	for _, node := range survivors {
@@ -60,13 +67,15 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 	return count, departed
 }
 
-// ReplicasSuffice reports whether copies outside a chain can be ignored if the chain's active is
-// lost, because none of them can make up for that loss. That is so in two cases:
-//
+// ReplicasSuffice reports whether a chain's replicas are the best copies left if its active is
+// lost. If so, the caller can ignore any copies outside the chain, because those can't supply a
+// change that the replicas lack. That is so in two cases:
 //   - The replicas lack nothing.
-//   - The replicas are merely behind, and the active has replicated to no other copy. This requires
-//     that no voter has left the chain, that the chain has a majority, and that the active and the
-//     replicas that have forgotten are not a majority.
+//   - The replicas may lag, but the active has replicated to no copy outside the chain.
+//
+// The second case has three conditions. No copy that has left the chain may still count towards
+// durable writes. The chain must have enough members for durable writes. And the active, together
+// with the replicas that may have lost confirmed writes, must not be a majority.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
 	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
@@ -76,8 +85,9 @@ func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 // WithoutNodes returns the losses that are possible if the given nodes are failed over. It leaves
 // out the vbuckets that would have no copy left, which the caller has to report as lost.
 //
-// If a surviving voter is on a node that is down, WithoutNodes doesn't report that the other
-// survivors lack changes, because that voter may have them all.
+// One of a vbucket's remaining copies may be on a node that is down. If that copy may have
+// confirmed durable writes, WithoutNodes doesn't report that the other remaining copies lack
+// changes, because the unreachable copy may have them all.
 func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -143,9 +153,10 @@ func (t *Tracker) Decided(
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	// If the chain changes, a replica that is behind the new active gets a gap until it has caught
-	// up. The gap is recorded in case a manager of an older release takes over. Such a manager
-	// would ignore the departed voters, but it respects a gap.
+	// If the chain changes, mark each replica that is behind the new active as not in sync, until it
+	// has caught up. This is for the case that a manager of an older release takes over. Such a
+	// manager doesn't know that copies which have left the chain may have confirmed writes that this
+	// replica lacks, but it does understand a gap.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -160,7 +171,9 @@ func (t *Tracker) Decided(
 // once a majority has them. But if its topology loses the majority before then, engine 8.0.1 may
 // abort the inherited writes, instead of only the writes that its own clients are waiting for.
 
-// inheritance says that an active may have inherited durable writes that it has yet to commit.
+// inheritance describes the durable writes that a copy may have received, but not seen committed,
+// before it became active. The new active has to commit them itself.
+//
 // Seqno is the highest seqno that such a write can have. Since is the earliest time at which the
 // old active may have acknowledged one of them, or zero if that is unknown.
 type inheritance struct {
@@ -168,25 +181,31 @@ type inheritance struct {
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Endangered returns the possible loss of inherited writes if only the given survivors are left of
-// a chain, or nil. Those writes are in danger if the active survives, but the chain loses its
-// majority.
+// Endangered returns the loss that a failover could cause by making an active abort acknowledged
+// writes, or nil if there is no such danger. The argument survivors lists the members of the chain
+// that would remain.
+//
+// The danger concerns durable writes that the active received before it became active, and has yet
+// to commit: see [inheritance]. If the active survives, but the survivors are no majority of the
+// chain, the engine may abort those writes.
 func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		// The topology already lacks a majority, so the failover can't take one away. And no
-		// client's durable write is pending that the engine would have to abort.
+		// The inherited writes are only aborted at the moment when the active's topology loses its
+		// majority. This topology has no majority to lose. Nor can a client's durable write be pending
+		// under it, so the engine has no reason to abort anything.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records that a new or restarted active may have inherited durable writes. The argument
-// predecessor is the node that was active before, and answer is from the new active's node. An
-// active that already serves clients inherits nothing new.
+// inherit records the durable writes that a promoted or restarted active may have received, but not
+// seen committed: see [inheritance]. The argument predecessor is the node that was active before,
+// and answer is the poll answer of the new active's node. inherit does nothing if the copy already
+// serves clients as the active.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
 	if (answer.Admits && active.State == mcbp.VBucketActive) || active.LastDurable() == 0 {
@@ -200,8 +219,10 @@ func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies
 	t.inherited[vb], t.dirty = inheritance, t.dirty || inheritance != was
 }
 
-// forgetRecommitted drops the record of a vbucket's inherited writes once a majority of the chain
-// has confirmed them to the new active. The writes are then no longer in danger.
+// forgetRecommitted drops a vbucket's [inheritance] once it no longer matters. The inheritance
+// stands for durable writes that were still uncommitted when the copy became active. Once a
+// majority of the chain has confirmed those writes to the new active, they are no longer in danger
+// of being aborted.
 func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !p.serves(vb, chain.Active()) {
@@ -304,8 +325,9 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	}
 }
 
-// merged makes room in a full history. If the newest entry has a reason, merged joins that entry
-// with the earlier ones that differ from it only in their vbuckets, and in when they were found.
+// merged shortens a full list of losses by merging earlier entries into the newest one. An earlier
+// entry is merged if it has the same Reason, Since and Emptied as the newest entry. Entries without
+// a Reason are never merged.
 func merged(losses []cluster.PossibleLoss) []cluster.PossibleLoss {
 	last := losses[len(losses)-1]
 	var others []cluster.PossibleLoss
@@ -331,9 +353,10 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	}
 }
 
-// Distrust is for a cluster that has lost the nodes that held a majority of the store. It discards
-// the facts that may be out of date as a result. Afterwards no replica counts as in sync, or as
-// excluded.
+// Distrust must be called after a disaster in which the cluster has lost a majority of the machines
+// that held the manager's store. The surviving copy of the store may be out of date, so Distrust
+// discards the facts that may have changed. Afterwards no replica counts as in sync, or as being
+// out of its active's topology.
 //
 // It also records a possible loss for every vbucket. Even a surviving active may lack changes,
 // because the lost nodes may have failed it over without its knowledge, and carried on.

@@ -28,16 +28,18 @@ import (
 type purge struct {
 	// seqno is the highest purge seqno that has been recorded for a source of the vbucket's copies.
 	seqno uint64
-	// The field known means that no source of the vbucket's copies had a higher purge seqno than
-	// the field seqno. Otherwise that field is only a lower bound.
+	// The field known means that the field seqno is reliable: none of the vbucket's copies was built
+	// from a copy with a higher purge seqno. If it is false, the real purge seqno may be higher.
 	known bool
 }
 
-// ResumesFrom returns the lowest seqno from which a copy can resume without missing a deletion.
+// ResumesFrom returns the lowest seqno from which a copy can resume its stream without missing a
+// deletion. That is the vbucket's purge seqno, because tombstones up to that seqno may be gone.
 //
-// If the purge seqno is unknown, a copy outside the chain can't resume from any seqno. A member of
-// the chain may still resume from the highest purge seqno that was recorded, because a move waits
-// until the members have caught up.
+// If the purge seqno is unknown, the result depends on the copy. For a copy outside the chain it is
+// [math.MaxUint64], so that the copy can't resume at all. A member of the chain may still resume
+// from the highest purge seqno that was recorded, because a move waits until the members have
+// caught up.
 func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
 	if p := t.purges[key.VB]; p.known || chain.Contains(key.Node) {
 		return p.seqno
@@ -45,9 +47,13 @@ func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
 	return math.MaxUint64
 }
 
-// Sources returns the actives whose purge seqnos have to be read before a poll is evaluated,
-// because the poll shows that one of their replicas has just caught up. The result lists their
-// vbuckets by node. Pass the purge seqnos to [Tracker.Purged], and then evaluate the poll.
+// Sources returns the actives whose purge seqnos the caller must read before it evaluates a poll.
+// The result lists their vbuckets by node. Pass the purge seqnos to [Tracker.Purged], and then
+// evaluate the poll.
+//
+// An active is listed if the poll shows that one of its replicas has just caught up. That replica
+// lacks the tombstones that the active had already purged, so the tracker has to know how far the
+// active has purged.
 func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	p := &poll{Poll: in}
 	sources := map[string][]uint16{}
@@ -62,15 +68,19 @@ func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	return sources
 }
 
-// Builds reports whether a move from one chain to another makes a copy count as built or as caught
-// up, so that its source's purge seqno has to be recorded. If not, all copies of the new chain are
-// in sync already, and have received every tombstone since their sources were recorded.
+// Builds reports whether a move between the given chains adds a copy, or brings a lagging one up to
+// date. Such a copy lacks the tombstones that the old active has already purged, so the caller has
+// to record the old active's purge seqno with [Tracker.Purged].
+//
+// If the result is false, all copies of the new chain are in sync already. They have received every
+// tombstone since a purge seqno was last recorded for them.
 func (t *Tracker) Builds(vb uint16, before, after vbmap.Chain) bool {
 	return !all(after.Members(), func(node string) bool { return before.Contains(node) && t.inSync(Key{vb, node}) })
 }
 
-// Purged records the purge seqnos that were read from the sources of the given vbuckets. If the
-// argument seqnos has no entry for one of these vbuckets, its purge seqno becomes unknown.
+// Purged records, for the given vbuckets, the purge seqno of the active from which a copy was built
+// or has caught up. If the caller couldn't read that seqno for a vbucket, it leaves the vbucket out
+// of the map seqnos. The vbucket's purge seqno then becomes unknown.
 func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	for _, vb := range vbs {
 		was := t.purges[vb]
@@ -79,8 +89,9 @@ func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	}
 }
 
-// DoubtPurges makes all purge seqnos unknown. Call it if moves may have happened since the record
-// was stored, because the record then lacks the purge seqnos of those moves' sources.
+// DoubtPurges marks the purge seqnos of all vbuckets as unknown. Call it if moves may have happened
+// since the tracker's record was stored. Those moves may have built copies from actives that had
+// purged more tombstones than the record says.
 func (t *Tracker) DoubtPurges() { t.Purged(slices.Collect(maps.Keys(t.purges)), nil) }
 
 func (t *Tracker) setPurge(vb uint16, p purge) {
@@ -88,9 +99,10 @@ func (t *Tracker) setPurge(vb uint16, p purge) {
 	t.purges[vb] = p
 }
 
-// noteUnwatchedBuild makes a vbucket's purge seqno unknown if a decision relies on a copy whose
-// source was never recorded. That is a copy that was still catching up, or one that an interrupted
-// move has built.
+// noteUnwatchedBuild marks a vbucket's purge seqno as unknown if the new chain relies on a copy
+// that may lack more tombstones than the tracker has recorded. The tracker only records a purge
+// seqno when a copy is complete. So it has none for a copy that was still catching up, or that an
+// interrupted move has built.
 //
 // The argument high is the high seqno of the new active. If that copy is not in sync, it may have
 // lost the end of the vbucket's history, so the purge seqno is capped at high.
@@ -106,8 +118,9 @@ func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high 
 	t.setPurge(vb, p)
 }
 
-// boundPurges makes the unknown purge seqno of a vbucket known again once all its copies are in
-// sync. It uses the seqno that all these copies have reached, as the top of this file explains.
+// boundPurges replaces a vbucket's unknown purge seqno with a safe upper bound, once all the
+// vbucket's copies are in sync. The bound is the seqno that all these copies have reached, because
+// no later tombstone can have been purged before they received it.
 func (t *Tracker) boundPurges(p *poll) {
 	for i, chain := range p.Map {
 		vb := uint16(i)

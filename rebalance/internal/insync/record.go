@@ -24,10 +24,12 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Noted is the time of the last poll whose results were stored.
 	Noted time.Time `json:"noted"`
-	// Epoch and VotersEpoch are both written with the value of [facts].epoch, but only VotersEpoch
-	// is read back. Releases before 0.6 read and write only Epoch, and drop VotersEpoch and
-	// Departed when they write the record. So a record from such a release has the epoch 0, which
-	// makes [Tracker.CheckEpoch] assume unknown voters.
+	// Epoch and VotersEpoch are both written with the value of [facts].epoch, but only VotersEpoch is
+	// read back. Epoch is for releases before 0.6, which know no other key for it.
+	//
+	// The duplicate reveals whether such a release has rewritten the record, and so has dropped
+	// Departed. It drops VotersEpoch too, so the epoch is then read as 0. That makes
+	// [Tracker.CheckEpoch] assume that copies may have left their chains unrecorded.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 
@@ -60,8 +62,8 @@ type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
-	// Older releases drop Undecided. The copy then simply counts as having forgotten, which is
-	// safe.
+	// Older releases drop Undecided when they rewrite the record. That is safe: Forgot remains set,
+	// so the copy is simply assumed to have lost writes.
 	Undecided bool `json:"undecided,omitempty"`
 	// Excluded has the key "fenced". Early releases wrote the keys "covered" and "sealed" instead,
 	// which don't prove that a replica is out of the topology, and are ignored.
@@ -207,10 +209,12 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	return t, nil
 }
 
-// SetClock must be called after [Load], with the current time. It converts the stored times to the
-// monotonic clock that the argument now was read from, so that a jump of the wall clock can't
-// distort them later. A stored time that is in the future was written by a clock that was ahead,
-// and is treated as unknown.
+// SetClock must be called after [Load], with the current time from [time.Now]. Times that were
+// loaded from the store have no monotonic clock reading, so a later jump of the wall clock would
+// distort comparisons with them. SetClock gives them such a reading, relative to now.
+//
+// A stored time that is in the future was written by a clock that was ahead, and is treated as
+// unknown.
 func (t *Tracker) SetClock(now time.Time) {
 	local := func(stored time.Time) time.Time {
 		if stored.IsZero() || stored.After(now) {

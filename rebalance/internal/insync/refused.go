@@ -15,8 +15,9 @@ import (
 // actives miss nothing, however long the incarnation runs, and ending the incarnation loses
 // nothing.
 
-// AdmissionRefused records that a node's incarnation has refused admission, and so can never serve
-// clients. It undoes [Tracker.Admitting].
+// AdmissionRefused records that a node's engine has refused the command to let clients into the
+// bucket. The engine will keep refusing until it loads the bucket again. AdmissionRefused undoes
+// [Tracker.Admitting].
 func (t *Tracker) AdmissionRefused(name string) {
 	id := t.incarnations[name].ID
 	t.incarnations[name], t.dirty = incarnation{ID: id, Refused: id}, true
@@ -28,8 +29,9 @@ func (t *Tracker) HasRefused(name string) bool {
 	return last.Refused != "" && last.Refused == last.ID
 }
 
-// RefusedIncarnations returns the nodes that have refused admission and haven't been admitted
-// since. For each node, it gives the ID of the last incarnation that has refused.
+// RefusedIncarnations returns the nodes whose engines have refused the command to let clients into
+// the bucket, and haven't let any in since. It maps each node to the ID of the last [incarnation]
+// of the bucket that refused.
 func (t *Tracker) RefusedIncarnations() map[string]string {
 	ids := map[string]string{}
 	for name, last := range t.incarnations {
@@ -46,10 +48,13 @@ func (t *Tracker) Refusing(nodes []string) []string {
 	return lists.Keep(nodes, func(name string) bool { return t.incarnations[name].Refused != "" })
 }
 
-// WithoutRefusing returns the topology to use while the nodes in the argument refusing refuse
-// admission. Their replicas can confirm nothing. If the other copies are a majority, that does no
-// harm, and the topology is returned unchanged. Otherwise those replicas are left out, so that the
-// active rejects durable writes at once, instead of letting them wait in vain.
+// WithoutRefusing adapts a topology to nodes whose engines refuse the command to admit clients. The
+// argument refusing lists those nodes. Their replicas get no streams, and so can't confirm durable
+// writes.
+//
+// If the other copies are a majority, that does no harm, and the topology is returned unchanged.
+// Otherwise the result leaves those replicas out, so that the active rejects durable writes at
+// once, instead of letting them wait in vain.
 func WithoutRefusing(topology vbmap.Chain, refusing []string) vbmap.Chain {
 	if without := Topology(topology, func(node string) bool { return slices.Contains(refusing, node) }); !Durable(without) {
 		return without
@@ -57,8 +62,9 @@ func WithoutRefusing(topology vbmap.Chain, refusing []string) vbmap.Chain {
 	return topology
 }
 
-// ForgetRefusal clears the record that a node has refused admission. Call it once the node has been
-// admitted, or has left the bucket and ended its incarnation.
+// ForgetRefusal undoes the record that [Tracker.AdmissionRefused] has made for a node. Call it once
+// the node lets clients in again, or once it is no longer one of the bucket's servers and has
+// unloaded the bucket.
 func (t *Tracker) ForgetRefusal(name string) {
 	if last := t.incarnations[name]; last.Refused != "" {
 		last.Refused = ""

@@ -19,18 +19,20 @@ type incarnation struct {
 	// ID identifies the incarnation. It is empty if the incarnation has no ID, or if the ID is
 	// unknown.
 	ID string `json:"id,omitempty"`
-	// Admitted means that the incarnation may have admitted clients.
+	// Admitted means that the engine may have been told to let clients in, at some time since it
+	// loaded the bucket.
 	//
-	// Invariant: Admitted is set in the store before the engine is told to admit clients. So if it
-	// is false, clients can have done nothing but read, delete and touch documents.
+	// Invariant: Admitted is set in the store before the engine is told so. If it is false, the
+	// engine has therefore accepted no writes, apart from the deletes and touches that it serves even
+	// while traffic is disabled.
 	Admitted bool `json:"admitted,omitempty"`
 	// Emptied means that a flush of the bucket has emptied the node's copies while the node refused
-	// clients. The copies had nothing to lose after that, so the next poll doesn't count the node
-	// as having restarted, and clears this field.
+	// clients. Empty copies that take no writes have nothing to lose in a restart. So the next poll
+	// ignores any restart of the node, and then clears this field.
 	Emptied bool `json:"emptied,omitempty"`
-	// Refused is the ID of the node's last incarnation that has refused admission: see refused.go.
-	// It is carried over to later incarnations, until one of them is admitted. So the current
-	// incarnation has refused if and only if Refused is set and equals ID.
+	// Refused is the ID of the node's last incarnation that has refused the command to let clients
+	// in: see refused.go. The value is carried over to later incarnations, until one of them lets
+	// clients in. So it only refers to the current incarnation if it is set and equals the field ID.
 	Refused string `json:"refused,omitempty"`
 }
 
@@ -56,16 +58,16 @@ type branchSummary struct {
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
-	// Started is the value that Written had when the engine last loaded its files. If the next
-	// start finds the same value, the engine may have been given those files again: see
-	// unchanged.go.
+	// Started is the value of the field Written at the engine's last start, just after it had loaded
+	// its files. If Written has that value again at the next start, those same files may have been
+	// put back, for example from a disk snapshot: see unchanged.go.
 	Started uint64 `json:"started,omitempty"`
 	// Sample is the newest branch of one of the node's copies. A restarted node is asked whether it
 	// still has that branch: see [Tracker.Suspects].
 	Sample Branch `json:"sample,omitzero"`
-	// Branched is how much Branches has changed since the engine's last start. Only the difference
-	// between 0 and any other value matters. If it isn't 0, the actives' branches differ from those
-	// in the files that the engine started from.
+	// Branched is the change in the field Branches since the engine's last start. It is only ever
+	// compared with 0. Any other value means that the actives' newest failover log entries are no
+	// longer those in the files that the engine started from.
 	Branched uint64 `json:"branched,omitempty"`
 	// Addr is the node's address. A restart at another address never counts as clean: the files may
 	// have been copied to a new machine, and the old engine may have kept taking writes after that.
@@ -96,16 +98,19 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	return s
 }
 
-// hasSwappedSince compares a node's trace with an earlier trace, the argument was. It reports
-// whether the node has the same copies on the same branches, but a different set of them is active
-// now. That happens if takeovers have changed the actives, and the manager died before it could
-// store a new trace. Such a change proves a clean stop: a takeover begins no branch, whereas a
-// crash would have given each of these actives a new one.
+// hasSwappedSince compares a node's summary with an earlier one. It reports whether the node has
+// the same copies with the same failover UUIDs, but a different set of them is active now. That
+// happens if takeovers have changed the actives, and the manager died before it could store a new
+// summary.
+//
+// If the engine has restarted meanwhile, a true result proves that its stop was clean. A crash
+// would have added an entry to the failover log of each active, whereas a takeover adds none.
 func (s branchSummary) hasSwappedSince(was branchSummary) bool {
 	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
 
-// next returns the trace that follows s, given a later answer from the same incarnation.
+// next returns the summary of a later poll answer from the same node. Unlike [traceOf], it carries
+// over what s knows about the engine's start, so the engine must not have restarted in between.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
 	now.Started = s.Started
@@ -150,19 +155,22 @@ const (
 	none restart = iota
 	// clean means a restart after a clean stop.
 	clean
-	// unchanged means that the stop looks clean, but that the engine has exactly the data and
-	// branches that it had at its previous start. Either nobody has written to it since, or its
-	// files were restored from a copy made at that time. unchanged.go finds out which.
+	// The value unchanged means that the stop looks clean, but that the engine has exactly the seqnos
+	// and failover logs that it had at its previous start. Either nobody has written to it since, or
+	// its files were restored from a copy made at that time. The code in unchanged.go finds out
+	// which.
 	unchanged
-	// The value unproved means that the node has no less data than before, but that a clean stop
-	// can't be proved. The proof relies on actives, which get a new branch after a crash, and this
-	// node has no active.
+	// The value unproved means that the node has no less data than before, but that nothing shows
+	// whether its stop was clean. A crash is recognised by the new entry that it adds to the failover
+	// log of each active, and this node has no active.
 	unproved
-	// killed means that a clean stop isn't proved, or that the engine was given older files.
+	// killed means that the restart is treated as a crash. Either no other value applies, so the stop
+	// may not have been clean, or the engine was given older files.
 	killed
-	// stillRefusing is the fallback for an incarnation without an ID that has refused clients since
-	// the last poll. The engine may have been killed again. But its actives have acknowledged
-	// nothing meanwhile, so only the replicas on that node may have lost changes.
+	// stillRefusing is for an engine that gives its incarnations no ID, so that a restart can't be
+	// detected, and that has refused clients since the last poll. It may have been killed again in
+	// that time. But its actives have acknowledged no writes meanwhile, so only the replicas on that
+	// node may have lost changes.
 	stillRefusing
 )
 
@@ -183,8 +191,9 @@ func (t *Tracker) wasNeverAdmitted(name string) bool {
 	return known && !inc.Admitted
 }
 
-// detectRestart finds out whether and how a node's engine was restarted, and records its
-// incarnation and trace.
+// detectRestart finds out from a node's poll answer whether its engine has restarted, and if so,
+// whether the stop was clean. It then records the node's current [incarnation] and [branchSummary],
+// to compare the next answer with.
 func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found restart) {
 	was, before := t.traces[name], t.incarnations[name]
 	summary, loaded := was.next(answer), traceOf(asLoaded(answer))
@@ -195,8 +204,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	case was.Addr != "" && summary.Addr != was.Addr:
 		found = killed
 	case noLess && t.HasRefused(name):
-		// The last incarnation has refused admission, so it had nothing but its files, and could
-		// lose nothing however it ended.
+		// Before this restart, the engine had refused the command to let clients in. So it had no data
+		// beyond its files, and even a crash could lose nothing.
 		found = clean
 	case noLess && (swapped || (summary.Branches != 0 && summary.Branches == was.Branches)) && !t.hasOlderFiles(name, answer):
 		found = clean
@@ -226,12 +235,13 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	return found
 }
 
-// mayBeCrash reports whether an incarnation that may have served clients has ended without proof of
-// a clean stop.
+// mayBeCrash reports whether the restart may have lost clients' writes: the engine may have served
+// clients before it, and the stop isn't proved to have been clean.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
-// setTrace sets a node's trace. Seqnos grow all the time, so a new trace is only stored at once if
-// the previous trace would make the next manager misjudge a restart.
+// setTrace records the latest summary of a node's copies. Seqnos grow all the time, so not every
+// change is worth a write to the store. setTrace only marks the tracker as dirty if the next
+// manager would misjudge a restart of the node by the previous summary.
 func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
@@ -241,9 +251,11 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 	t.traces[name] = now
 }
 
-// refreshTraces updates the traces of admitted incarnations between the janitor's runs. A rebalance
-// changes which copies a node has, and the janitor doesn't run meanwhile. Without this update, a
-// clean stop during or just after a rebalance would look like a crash.
+// refreshTraces updates the [branchSummary] of each node that serves clients and hasn't restarted.
+// It keeps the summaries current while the janitor doesn't run, as during a rebalance.
+//
+// A rebalance changes which copies a node has. If the node then stopped cleanly, its copies
+// wouldn't match a summary from before the rebalance, and the stop would look like a crash.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits && answer.Load != "" && answer.Load == t.incarnations[name].ID && !p.At.Before(t.latest(name).at) {
@@ -252,8 +264,8 @@ func (t *Tracker) refreshTraces(p *poll) {
 	}
 }
 
-// Admitting records that the node's incarnation may admit clients. It must be called before the
-// node is ordered to admit them.
+// Admitting records that a node may be serving clients from now on. It must be called before the
+// node's engine is told to let clients in.
 func (t *Tracker) Admitting(name string) {
 	was := t.incarnations[name]
 	t.incarnations[name], t.dirty = incarnation{ID: was.ID, Admitted: true, Refused: was.Refused}, t.dirty || !was.Admitted
@@ -264,9 +276,10 @@ func (t *Tracker) Emptied(name string) {
 	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
 }
 
-// successorForgot reports whether a vbucket's [SoleSuccessor] may have taken over, acknowledged
-// writes, and then lost them in a crash. No copy in the chain has those writes, so all of them
-// count as having forgotten.
+// successorForgot reports whether a crash of a vbucket's [SoleSuccessor] may have lost acknowledged
+// writes. A move may have made that node active before it updated the map. The chain in the map
+// then has no copy of the writes that the node acknowledged, so the caller sets [Gap].Forgot for
+// all the chain's copies.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
@@ -278,8 +291,9 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	n := t.node(name)
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
-		// The janitor may have made the last incarnation's actives dead, so only the sum over all
-		// copies can be compared.
+		// The node hasn't served clients since its previous start, and the janitor may have set its
+		// actives to dead in that time. That would shrink the sum of the actives' seqnos without any
+		// loss, so only compare the sum over all copies.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -292,11 +306,12 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	return false
 }
 
-// Suspects returns the restarted nodes that may have been given older files. The caller has to ask
-// these nodes two questions, and put the results into [Poll].Newest:
-//
-//   - Each node in the result aged is asked for the time of the newest change in its files.
-//   - Each node in the result branches is asked whether its failover log contains the given branch.
+// Suspects returns the restarted nodes whose data files may have been replaced with older ones. It
+// returns them in two groups, which may overlap. The caller has to query each group, and put the
+// results into [Poll].Newest:
+//   - Ask each node in the first result for the time of the newest change in its files.
+//   - The second result maps nodes to failover log entries. Ask each node whether it still has that
+//     entry. If it doesn't, its time in Newest must be zero.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -307,8 +322,10 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
-		// An incarnation that has refused admission couldn't write its new branch to disk, so the
-		// next incarnation lacks that branch even if it has the same files.
+		// A node that lacks a failover log entry that it used to have must have other files now. The
+		// exception is an engine that had refused to let clients in, because it couldn't write to its
+		// disk. Its newest entry never reached the files, so that entry is missing after a restart even
+		// if the files are the same.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -320,12 +337,14 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 // lack changes that were made up to this long before the newest change in the files.
 const diskLag = 10 * time.Second
 
-// backdate makes sure that a restarted node isn't trusted to have changes that are newer than its
-// files. The argument newest is the time of the newest change in those files. If necessary,
-// backdate moves the node's entry in [facts].savedUntil back to [diskLag] before that time.
+// backdate keeps the tracker from assuming that a restarted node has changes that are newer than
+// its files. The argument newest is the time of the newest change in those files. The files can
+// only be trusted to be complete up to [diskLag] before that time. If the node's time in
+// [facts].savedUntil is later, backdate moves it back to that point.
 //
 // After a restart, engine 8.0 may report its start time instead of the time of the newest change.
-// So if files are known to be older ones, but claim a recent change, their age counts as unknown.
+// So if the seqnos show that the files are outdated, but newest is recent, the age of the files
+// counts as unknown.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
 	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
@@ -337,9 +356,10 @@ func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copie
 	}
 }
 
-// inSyncUntil returns the time up to which a node's copies have every acknowledged change, even
-// after a crash. A single time applies to all of the node's copies that are in sync. It becomes
-// [Gap].Since when one of those copies gets a gap.
+// inSyncUntil returns a time such that the node has every change on disk that was acknowledged
+// before it, so that a crash can only lose later changes. The time is tracked per node, and holds
+// for all of the node's copies that are in sync. When one of those copies falls out of sync, the
+// time becomes its [Gap].Since.
 func (t *Tracker) inSyncUntil(name string) time.Time {
 	if until, known := t.savedUntil[name]; known {
 		return until
@@ -347,10 +367,12 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// persistGoal lets a node's entry in [facts].savedUntil advance while clients write, although the
-// disk then never quite catches up. A poll notes the seqnos that the node has yet to persist. Once
-// a later poll finds all of them on disk, the node has persisted every change from before the first
-// poll.
+// persistGoal is a set of seqnos that a node has yet to persist. It serves to find a time up to
+// which the node has all changes on disk, for [facts].savedUntil.
+//
+// While clients write, the disk never quite catches up, so no single poll shows such a time.
+// Instead, one poll notes the seqnos that aren't on disk yet. Once a later poll finds all of them
+// on disk, the node has persisted every change from before the first poll.
 type persistGoal struct {
 	// began is the time of the poll that has set the goal.
 	began time.Time
@@ -365,27 +387,32 @@ type disks map[string]*disk
 
 // disk is what one poll has shown about the unpersisted changes of a node.
 type disk struct {
-	// unsaved has the seqnos that the node has yet to persist, by vbucket. They become its next
-	// [persistGoal].
+	// unsaved has, by vbucket, the seqno that the node must persist to have all changes up to this
+	// poll on disk. Later polls check for these seqnos: see [persistGoal].
 	unsaved map[uint16]uint64
-	// late means that the node's entry in [facts].savedUntil must not advance. Either the node
-	// hasn't reached its current goal, or it has a replica whose active serves no clients.
+	// late means that this poll doesn't prove that the node has any more changes on disk, so its time
+	// in [facts].savedUntil must not advance. Either the node hasn't persisted the seqnos of its
+	// [persistGoal] yet, or it has a replica whose active serves no clients, and which may therefore
+	// have missed changes.
 	late bool
-	// reopens has [Gap].Since for each gap that this poll has closed, if the copy has only caught
-	// up in memory. A crash would reopen those gaps.
+	// reopens is for the copies that have caught up at this poll, but only in memory. A crash would
+	// make them lack changes again. For each such copy, it has the time since which changes were
+	// missing, from [Gap].Since.
 	reopens []time.Time
 }
 
 // noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	vbCopy := p.copy(c.VB, c.Node)
-	// The persisted seqno may be in the middle of a snapshot, so the start of a loss may be dated
-	// one snapshot too late.
+	// The persisted seqno may be in the middle of a DCP snapshot, in which case the copy on disk is
+	// only complete up to the start of that snapshot. This is ignored, so the time from which a crash
+	// may have lost changes can be up to one snapshot too late.
 	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
-	// If a replica's active serves no clients, the replica may never have got its last changes.
+	// If a replica's active serves no clients, the replica may never have received the active's last
+	// changes. It may then lack changes on disk even if it has persisted all that it has.
 	orphaned := c.Node != c.active && !p.serves(c.VB, c.active)
 	if !p.hasAnswered(c.Node) || (saved >= wanted && !orphaned) {
 		return
@@ -403,9 +430,12 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	}
 }
 
-// advanceSavedUntil updates [facts].savedUntil for the nodes that admit clients. The time advances
-// if a node has everything on disk, or has reached its [persistGoal]. It moves back if a crash
-// would reopen an older gap.
+// advanceSavedUntil updates the time up to which each node has all acknowledged changes on disk, in
+// [facts].savedUntil. It skips the nodes that don't serve clients.
+//
+// The time advances if the node has everything on disk, or has persisted the seqnos of its
+// [persistGoal]. It moves back if a copy that had been lacking older changes has just caught up,
+// but only in memory, because a crash would lose those changes again.
 func (t *Tracker) advanceSavedUntil(p *poll, disks disks) {
 	for name, answer := range p.Answers {
 		if !answer.Admits {

@@ -1,18 +1,19 @@
 package insync
 
-// AfterRestore must be called if the record comes from an older copy of the store. It drops the
-// facts that may have become false since that copy was made:
-//
-//   - A purge seqno may be too low, because copies may have been built since.
-//   - A node that was down may have served clients since, so its replicas may have fallen behind.
-//   - An incarnation that was waiting for admission may have been admitted. Its ID is forgotten
-//     too. So if it is still waiting, the next poll takes it for a new incarnation, and records its
-//     unadmitted copies again.
+// AfterRestore must be called if the tracker was loaded from an older copy of the store, such as a
+// restored backup. It drops the facts that may have become false since that copy was made:
+//   - The purge seqnos become unknown, because new copies may have been built since.
+//   - No node counts as having been down. It may have come back and served clients since, so its
+//     replicas may have fallen behind.
+//   - A restarted node that wasn't serving clients yet is assumed to have served them since. The ID
+//     of its [incarnation] is forgotten too. So if the node is in fact still waiting, the next poll
+//     treats it as newly restarted, and again records the seqnos that its actives had in their
+//     files.
 //
 // The other facts are checked again anyway, as after any time without a manager. A replica needs
 // fresh proof that it has kept up, and an unknown incarnation counts as a crash unless its files
-// prove a clean stop. If the bucket is adopted, it gets a new epoch, which makes all excluded
-// replicas voters again: see [Tracker.CheckEpoch].
+// prove a clean stop. If an operator adopts the bucket, it gets a new epoch. [Tracker.CheckEpoch]
+// then assumes that every replica is in its active's topology again.
 func (t *Tracker) AfterRestore() {
 	t.DoubtPurges()
 	for name := range t.silent {

@@ -24,14 +24,14 @@ func (p *Poll) Repeats(earlier *Poll) bool {
 // answers don't affect the copy.
 func (p *Poll) Keep() *Poll { return &Poll{Map: p.Map.Clone(), Answers: maps.Clone(p.Answers)} }
 
-// timeIndependent reports whether the same answers would lead to the same verdict at any later
-// time. That requires three things:
-//
-//   - Each node that has answered admits clients, and all its snapshots equal its answer.
-//   - One of each node's snapshots is older than [maxLag], so a lagging replica would have been
-//     noticed by now.
-//   - The tracker isn't waiting for anything: it has no gap, departed voter, inherited write or
-//     pending proof.
+// timeIndependent reports whether the passing of time alone can't change what the tracker concludes
+// from the answers in p. That requires three things:
+//   - Each node that has answered serves clients, and has given the same answer in all the recent
+//     polls that are kept as a [snapshot].
+//   - For each node, the oldest of those polls is older than [maxLag], so a lagging replica would
+//     have been noticed by now.
+//   - The tracker isn't waiting for anything. All copies are in sync, none is being removed from a
+//     topology, and no new active has uncommitted durable writes from its predecessor.
 func (t *Tracker) timeIndependent(p *poll) bool {
 	for name, answer := range p.Answers {
 		snapshots := t.node(name).snapshots
@@ -43,13 +43,15 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 	return !t.Unsettled() && len(t.proofs) == 0
 }
 
-// isSteady reports whether judging the copies in a poll can be skipped, because it would again find
-// nothing to do. The argument last is what [Tracker.keepIf] has returned for an earlier poll.
+// isSteady reports whether the tracker can skip checking each copy in the poll p, because the check
+// would find nothing to do. That is so if p repeats an earlier poll that changed nothing, and the
+// time that has passed makes no difference. The argument last is that earlier poll, as returned by
+// [Tracker.keepIf], or nil.
 func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns a copy of the poll if later polls with the same result can skip the judging of the
-// copies. Otherwise it returns nil. The argument uneventful says whether the tracker found nothing
-// to do when it judged this poll.
+// keepIf returns a copy of p for later calls of [Tracker.isSteady], so that polls with the same
+// answers can skip the check of each vbucket. It returns nil if they must not skip it. The argument
+// uneventful says whether that check found nothing to do for p itself.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()

@@ -33,9 +33,10 @@ type facts struct {
 	// tracking means that clients may have written to the bucket. Until then there is nothing to
 	// lose, so polls open no gaps, not even for a missing copy. Once it is set, it stays set.
 	tracking bool
-	// epoch is the highest epoch that is known to have been claimed by a manager that maintains
-	// these facts. If the bucket's document has a higher epoch, somebody else may have changed
-	// chains and topologies without recording that here: see [Tracker.CheckEpoch].
+	// epoch is the bucket's highest epoch for which these facts are known to be complete. A manager
+	// gives the bucket a new epoch before it changes chains or topologies. So if the bucket's
+	// document has a higher epoch, a manager that doesn't maintain these facts may have made such
+	// changes: see [Tracker.CheckEpoch].
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
 	// whenever the facts change, and otherwise after [storeInterval].
@@ -47,20 +48,23 @@ type facts struct {
 	gaps map[Key]Gap
 	// unadmitted has an entry for each copy that came back from a restart as an active, and hasn't
 	// been compared with the vbucket's other copies since. The value is the seqno that the copy had
-	// in its file: see unadmitted.go.
+	// in its file. The comparison needs that seqno, because a restarted engine makes changes of its
+	// own even before it lets clients in: see unadmitted.go.
 	//
-	// Invariant: the node of each entry also has an entry in incarnations.
+	// Invariant: the node of each entry also has an entry in the field incarnations.
 	unadmitted map[Key]uint64
 	// departed lists, by vbucket, the nodes that have left the chain, but may still be in the
-	// active's topology. They remain voters. The list may also contain [unknownVoters].
+	// active's topology. The active may still count their confirmations towards the majority for a
+	// durable write. The list may also contain the placeholder [unknownVoters].
 	//
-	// Invariant: a voter is added here before the map drops it, and is only removed by a proof or
-	// by a completed move. Clones of the tracker share the slices, so these are never changed in
+	// Invariant: a node is added here before the map drops it. It is only removed when a [proof] or a
+	// move has completed. Clones of the tracker share the slices, so these are never changed in
 	// place.
 	departed map[uint16][]string
-	// inherited has an entry for each vbucket whose active may have inherited durable writes that
-	// it has yet to commit. The entry is added before the copy is made active or admitted. It is
-	// removed once a majority has confirmed those writes, or a move has completed.
+	// inherited has an entry for each vbucket whose active may have durable writes that it received
+	// before it became active, and has yet to commit. The entry is added before the copy is made
+	// active, or serves clients again after a restart. It is removed once a majority has confirmed
+	// those writes, or a move has completed.
 	inherited map[uint16]inheritance
 	// purges says, by vbucket, up to which seqno the copies may lack purged tombstones. An old copy
 	// must not resume from a lower seqno: see purges.go.
@@ -76,12 +80,13 @@ type facts struct {
 	// traces has a summary of each node's copies, as they were at the node's last answer. After a
 	// restart, it shows whether the stop was clean.
 	traces map[string]branchSummary
-	// savedUntil has a time for each node. The node's copies that are in sync have every change on
-	// disk that was acknowledged before that time, so a crash can only lose later changes. The zero
-	// time means that nothing is known.
+	// savedUntil has a time for each node. Every change that was acknowledged before that time is on
+	// disk in those of the node's copies that are in sync, so a crash can only lose later changes.
+	// The zero time means that nothing is known.
 	//
-	// The time normally advances with each poll. It moves back if the node turns out to have older
-	// files, or if a copy has only closed its gap in memory.
+	// The time normally advances with each poll. It moves back if the node's files turn out to have
+	// been replaced with older ones. It also moves back if a lagging copy has caught up, but doesn't
+	// have the older changes on disk yet.
 	savedUntil map[string]time.Time
 	// silent is true for the nodes that neither answered the last poll nor were heard by other
 	// nodes. It tells the next manager which nodes this one has seen go down.
@@ -95,9 +100,9 @@ type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals has, for each replica with a gap, the seqno that the replica must reach to count as
-	// caught up. Each poll sets that seqno to the active's high seqno, provided that the active
-	// serves clients.
+	// goals has, for each replica that is not in sync, the seqno that it must reach by the next poll
+	// to count as caught up. Each poll sets that seqno to the active's high seqno, provided that the
+	// active serves clients.
 	goals map[Key]uint64
 	// proofs has the unfinished proofs that copies are out of a vbucket's topology. It is always
 	// safe to discard one, because the copies then simply remain voters.
@@ -107,14 +112,15 @@ type evidence struct {
 	// is unknown. The name refers to the change of managers, not to the handover of a node's
 	// actives.
 	handover time.Time
-	// recordLost means that the stored record was unreadable, so that [Load] has given every copy a
-	// gap. The first call of [Tracker.Observe] clears it, and closes the gaps of the actives that
-	// serve clients.
+	// recordLost means that the stored record was unreadable, so that [Load] has marked every copy as
+	// not in sync. The first call of [Tracker.Observe] clears this flag, and marks the actives that
+	// serve clients as in sync again.
 	recordLost bool
-	// watched is the result of the last call of [Tracker.Watch].
+	// watched is what the last periodic poll has shown. [Tracker.Watch] sets it.
 	watched watched
-	// observed is the last poll that [Tracker.Observe] has judged, provided that Observe found
-	// nothing to do in that poll. Otherwise the field is nil. See steady.go.
+	// observed is the last poll that [Tracker.Observe] has evaluated in full, or nil if that poll
+	// required any action. While later polls have the same answers, Observe skips the check of each
+	// vbucket: see steady.go.
 	observed *Poll
 }
 
@@ -129,31 +135,37 @@ type node struct {
 	// The field refused is the last time that the node was found to refuse clients, by something
 	// other than a poll. That time only counts while it is later than the node's newest snapshot.
 	refused time.Time
-	// interruption is set while the streams into the node are in doubt: see interrupted.go.
+	// interruption is set after an event that may have ended the streams into the node, such as a
+	// restart of its agent. It is cleared once a poll shows all those streams again: see
+	// interrupted.go.
 	interruption interruption
-	// unanswered is the time of the first poll that the node has missed since its last answer. It
-	// is zero while the node answers. Only the polls of [Tracker.Observe] count.
+	// The field unanswered is the time of the first poll that the node has missed since its last
+	// answer. It is zero while the node answers. Only the polls that are passed to [Tracker.Observe]
+	// count.
 	//
-	// serving is the last time at which the node is known to have served clients, or may have
-	// served them. It is zero if this manager knows of no such time. If the node is lost, its
-	// replicas must have kept up until then.
+	// The field serving is the latest time at which the node may have served clients, or zero if this
+	// manager knows of no such time. If the node is lost, the replicas of its actives only count as
+	// in sync if they kept up until that time.
 	unanswered, serving time.Time
-	// goneAtHandover means that the node was silent in the record that this manager has loaded: the
-	// previous manager saw the node go down.
+	// goneAtHandover means that the node was already down when this manager took over: the stored
+	// record says that the previous manager saw the node go down.
 	goneAtHandover bool
-	// storedUntil is the node's entry in [facts].savedUntil as the previous manager has stored it.
-	// While the entry still has this value, it comes from another machine's clock.
+	// storedUntil is the node's time in [facts].savedUntil as it was loaded from the store. As long
+	// as savedUntil still has this value, that time was read from the previous manager's clock, which
+	// may differ from ours.
 	storedUntil time.Time
-	// snapshots holds the state of the node's copies at the latest polls at which it admitted
-	// clients, oldest first. The replicas of its actives are measured against them: see lag.go.
-	// Clones of the tracker share the slice, so it is never changed in place.
+	// snapshots holds the state of the node's copies at the latest polls at which it served clients,
+	// oldest first. A replica of one of the node's actives lags if it takes too long to reach the
+	// seqnos recorded here: see lag.go. Clones of the tracker share the slice, so it is never changed
+	// in place.
 	snapshots []snapshot
-	// persisting is what the node must persist before its entry in [facts].savedUntil can advance.
+	// persisting has the seqnos that the node had yet to persist at an earlier poll. Once they are on
+	// disk, the node's time in [facts].savedUntil advances to the time of that poll.
 	persisting persistGoal
-	// confirmed has, by vbucket, the seqno up to which an unresponsive node may have confirmed
-	// durable writes, according to its agent: see [Tracker.Dismiss]. The seqnos are kept for later
-	// failovers, because an agent reports them only once. They are dropped when the node answers
-	// again.
+	// confirmed is only set while the node's engine doesn't answer. It has, by vbucket, the highest
+	// seqno up to which the node's replica may have confirmed durable writes. The node's agent
+	// reports these seqnos during a failover: see [Tracker.Dismiss]. It reports them only once, so
+	// they are kept for later failovers, until the engine answers again.
 	confirmed workercmd.Confirmed
 }
 

@@ -19,24 +19,26 @@ import (
 // It keeps that name even if it has been set to dead, and its node has been admitted for the sake
 // of other vbuckets.
 
-// Unadmitted reports whether a copy is unadmitted and, if so, returns the seqno that the copy had
-// in its file.
+// Unadmitted returns the seqno that a restarted active had in its file, before the engine made any
+// changes of its own. The second result is false unless the copy came back from a restart as an
+// active, and has yet to be compared with the vbucket's other copies.
 func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
 	loaded, ok = t.unadmitted[key]
 	return loaded, ok
 }
 
-// Compared records that a copy is no longer unadmitted. It must be called before the copy is chosen
-// as the active, or gets a stream.
+// Compared records that a restarted active has been compared with the vbucket's other copies, so
+// that [Tracker.Unadmitted] no longer reports it. It must be called before the copy is chosen as
+// the active, or gets a stream.
 func (t *Tracker) Compared(key Key) {
 	_, was := t.unadmitted[key]
 	t.dirty = t.dirty || was
 	delete(t.unadmitted, key)
 }
 
-// LoadedUnknown returns, for each restarted node, the actives whose seqno at startup may have been
-// reported wrongly. According to the node's answer, their files were empty, and yet they have
-// changes.
+// LoadedUnknown checks the seqnos that restarted actives had in their files, as reported in
+// [workercmd.Copies].Loaded. It returns the vbuckets for which that seqno may be wrong, by node.
+// The sign is a reported seqno of 0, which stands for an empty file, although the copy has changes.
 func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string][]uint16 {
 	unknown := map[string][]uint16{}
 	for name, answer := range answers {
@@ -52,9 +54,10 @@ func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string]
 	return unknown
 }
 
-// noteUnadmitted records a node's actives as unadmitted. The node's incarnation must be new, and
-// must provably never have admitted clients. If a copy is still unadmitted from an earlier restart,
-// the lower of the two seqnos is kept.
+// noteUnadmitted records which seqno each active of a restarted node had in its file, in
+// [facts].unadmitted. The caller must know that the node has just restarted, and hasn't let clients
+// in since. If a copy still has an entry from an earlier restart, the lower of the two seqnos is
+// kept.
 func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	for vb, vbCopy := range asLoaded(p.Answers[name]).Copies {
 		earlier, again := t.unadmitted[Key{vb, name}]
@@ -64,16 +67,20 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	}
 }
 
-// pruneUnadmitted drops the entries of unadmitted copies that are gone, or that are already in use.
-// A copy can come into use without a comparison in two ways: an operator may have promoted it, and
-// an agent of release 0.6 restores streams without waiting for an admission.
+// pruneUnadmitted drops the entries of [facts].unadmitted whose copies no longer need to be
+// compared with the others. Such a copy is either gone, or already serves clients or has a stream.
+//
+// A copy can come into use without that comparison in two ways. An operator may have promoted it.
+// Or an agent of release 0.6 may have restored its streams, which such an agent does without
+// waiting for the manager.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
-		// A stream from the unadmitted copy only counts if its consumer has no incarnation ID, as
-		// with release 0.6. A newer agent may simply not have noticed yet that its stream from
-		// before the restart is gone.
+		// A stream into the restarted copy shows that the copy is in use. A stream out of it only shows
+		// that if the consumer's agent runs release 0.6, which is recognised by an answer without an
+		// incarnation ID. A newer agent may simply not have noticed yet that its stream from before the
+		// restart is gone.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}
@@ -83,9 +90,9 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// isOvertaken reports whether the given copy is unadmitted, and must have been loaded from an
-// outdated file. The sign is another copy on the same branch, whose seqno is higher than the seqno
-// that the unadmitted copy had in its file.
+// isOvertaken reports whether a restarted active, which has yet to be compared with the other
+// copies, must have been loaded from an outdated file. The sign is another copy with the same
+// failover UUID, and a higher seqno than the restarted copy had in its file.
 func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
 	loaded, ok := t.unadmitted[key]
 	return ok && slices.ContainsFunc(chain, func(other string) bool {

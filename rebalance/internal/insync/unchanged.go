@@ -12,19 +12,21 @@ import (
 // those earlier files again, for example from a snapshot of its disk. In that case the copies on
 // other nodes have later writes.
 //
-// So only the other copies can settle the question. Machines don't all boot at once, and the
-// verdict has to wait until those copies have answered. Meanwhile the restarted copy counts as
-// having forgotten, and its gap is marked as undecided. So if the manager continues without the
-// other copies, it reports a possible loss.
+// So only the other copies can tell the two cases apart. Machines don't all boot at once, and the
+// tracker may have to wait for those copies to answer. Meanwhile it assumes that the restarted copy
+// has lost writes, and gives it a [Gap] with Forgot and Undecided set. So if the manager continues
+// without the other copies, it reports a possible loss.
 //
 // The other copies may never answer, or may be unable to prove their own clean stop. So a repair
-// avoids the ambiguity where it can: after a start, it gives one of the node's actives a new
-// branch. The files that the engine started from lack that branch, so the next start shows whether
-// they have been put back.
+// avoids the ambiguity where it can: after a start, it adds an entry to the failover log of one of
+// the node's actives. The files that the engine started from lack that entry, so the next start
+// shows whether they have been put back.
 
-// NeedsBranch reports whether a repair should give one of a node's actives a new branch. That is so
-// if the node has restarted after a clean stop, is waiting to be admitted, and still has the
-// branches that it started with.
+// NeedsBranch reports whether a repair should add an entry to the failover log of one of a node's
+// actives. That entry lets the node's next start show whether its present files have been put back.
+//
+// The entry is needed if the node has restarted after a clean stop, is waiting to let clients in,
+// and has got no new entry since that start.
 func (t *Tracker) NeedsBranch(name string) bool {
 	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.wasNeverAdmitted(name) && !t.HasRefused(name)
 }
@@ -52,10 +54,10 @@ const (
 // judgeRestart decides whether a restart has cost a copy any changes. The copy's node must have
 // answered the poll.
 //
-// If the engine may have been given its earlier files again, the copy is only intact if the other
-// copies of the chain vouch for it. They must all have answered, must have lost nothing themselves,
-// and must have no higher seqno. A chain without replica slots has no witnesses, so its copy is
-// trusted.
+// If the engine has exactly the data of its previous start, its earlier files may have been put
+// back, and only the chain's other copies can rule that out. The copy then only counts as intact if
+// they have all answered, have lost nothing themselves, and have no higher seqno. If the chain has
+// no replica slots, there is nothing to compare with, so the copy is trusted.
 func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
@@ -91,11 +93,13 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// The node may have crashed. But if this copy has been waiting since an earlier start for
-		// the other copies to vouch for it, it has taken no writes, and so had none to lose. The
-		// exception is a copy that an operator has promoted, because a promotion doesn't wait for
-		// the other copies. Such a copy is recognised by its chain, which has only one member after
-		// a promotion.
+		// The node may have crashed, which normally means that the copy may have lost writes. But
+		// suppose that the copy has been waiting, ever since an earlier restart, to be compared with
+		// the other copies. It has then taken no writes, and so had none to lose.
+		//
+		// That doesn't hold if an operator has promoted the copy, because a promotion doesn't wait for
+		// the comparison. A promotion leaves a chain with only one member, so such a chain gets no
+		// exception.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1
@@ -104,9 +108,10 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	}
 }
 
-// stopWaiting makes an undecided gap final, so that the copy counts as having forgotten until it
-// has caught up. It is called when the chain changes, because the copies that could have disproved
-// the suspicion may be leaving.
+// stopWaiting gives up waiting for the other copies to show that a restarted copy has lost nothing.
+// It clears [Gap].Undecided, so the copy is assumed to have lost writes until it has caught up. It
+// is called when the chain changes, because the copies that could have given that proof may be
+// leaving.
 func (t *Tracker) stopWaiting(key Key) {
 	if gap := t.gaps[key]; gap.Undecided {
 		gap.Undecided = false

@@ -42,12 +42,16 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters is an entry in [facts].departed that stands for any copies that an older release
-// may have removed from the chain. It is not a valid node name, and [lists.Exclude] drops it.
+// unknownVoters is a placeholder in [facts].departed. It stands for any copies that an older
+// release may have removed from the chain without recording it, and that may still be in the
+// active's topology. It is not a valid node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
-// voters counts the voters of a vbucket, and also returns those that are outside its chain. If
-// there may be unknown voters, it assumes one for each vacated slot.
+// voters counts the voters of a vbucket: the copies that its active may count towards the majority
+// for a durable write. It also returns the voters that have left the chain.
+//
+// If an older release may have removed copies from the chain without recording it, voters assumes
+// one such copy for each slot that [Tracker.vacatedSlots] counts.
 func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []string) {
 	for _, node := range chain.Members() {
 		if !t.gaps[Key{vb, node}].Excluded || slices.Contains(t.departed[vb], node) {
@@ -62,20 +66,28 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	return count, departed
 }
 
-// vacatedSlots counts the replica slots of a chain in which the topology may still have a former
-// member. These are the empty slots, and the slots of replicas that count as having forgotten,
-// which may be new. A new replica that has caught up must be in the topology, because every release
-// sets the topology before it opens that replica's stream.
+// vacatedSlots counts the replica slots of a chain whose former node may still be in the active's
+// topology. Two kinds of slot count:
+//   - An empty slot.
+//   - A slot whose replica has [Gap].Forgot set, because that replica may be new, and the topology
+//     may not name it yet.
+//
+// Once a new replica has caught up, it must be in the topology, because every release sets the
+// topology before it opens the replica's stream.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
 		return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot
 	}))
 }
 
-// CheckEpoch must be called with the bucket's current document before any other method. It detects
-// whether an older release has claimed the bucket since the facts were stored. Such a release may
-// have set any topology, and may have removed any copy from its chain, without recording that. So
-// all excluded replicas then become voters again, and each vacated slot may have an unknown voter.
+// CheckEpoch must be called with the bucket's current document before any other method. If the
+// document has a higher epoch than the tracker knows of, a manager of an older release may have
+// changed the bucket since the facts were stored.
+//
+// Such a manager may have set any topology, and removed any copy from its chain, without recording
+// that. So CheckEpoch then assumes the worst. Every replica counts as being in its active's
+// topology again, and so does an unknown former member for each slot that [Tracker.vacatedSlots]
+// counts.
 func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	if doc.Epoch <= t.epoch {
 		return
@@ -89,12 +101,13 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	}
 }
 
-// BeforeClaim must be called before this manager claims the bucket for a new epoch, so that
-// [Tracker.CheckEpoch] doesn't attribute that epoch to an older release.
+// BeforeClaim must be called before this manager writes a new epoch to the bucket's document.
+// Otherwise [Tracker.CheckEpoch] would conclude that an older release had written it, and would
+// fall back to the worst assumptions.
 //
-// The epoch only has to be stored if it would make a difference to the next manager, whose call of
-// CheckEpoch would otherwise discard facts. It makes a difference if a chain has a vacated slot, an
-// excluded replica or an undecided gap.
+// The next manager would draw the same conclusion unless the tracker's record is stored too.
+// BeforeClaim only asks for that write if those assumptions would change anything. They would if
+// [Tracker.vacatedSlots] counts a slot in any chain, or if a [Gap] has Excluded or Undecided set.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
@@ -105,15 +118,20 @@ func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	}
 }
 
-// BeforeMoves is like [Tracker.BeforeClaim], but for a rebalance. It also reinstates all excluded
-// replicas, because moves name all members of a chain in their topologies.
+// BeforeMoves is like [Tracker.BeforeClaim], but for a rebalance. It also clears [Gap].Excluded for
+// all replicas. A move sends topologies that name all members of a chain, so any replica may count
+// towards durable writes again.
 func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.epoch, t.dirty = max(t.epoch, epoch), true
 	t.reinstateAll()
 }
 
-// reinstateAll makes all excluded replicas voters again, and discards the pending proofs. It also
-// makes undecided gaps final, because any chain may lose the copies that could have decided them.
+// reinstateAll assumes that every replica may be in its active's topology again. It clears
+// [Gap].Excluded, and discards each unfinished [proof].
+//
+// It also clears [Gap].Undecided, so that copies which are suspected of having lost writes stay
+// suspect until they have caught up. Any chain may now change, and lose the copies that could have
+// disproved the suspicion.
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
@@ -122,8 +140,10 @@ func (t *Tracker) reinstateAll() {
 	}
 }
 
-// Reinstate makes all nodes that a topology names voters again, and abandons any attempt to exclude
-// one of them. It must be called, and the record stored, before the topology is sent.
+// Reinstate records that the nodes in a topology may count towards the majority for durable writes
+// again. It clears [Gap].Excluded for each of them, and abandons any unfinished attempt to exclude
+// one. It must be called, and the tracker's record stored, before the topology is sent to the
+// active.
 func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	for _, node := range lists.Exclude(slices.Concat(topology...)) {
 		if t.proofs[vb].excludes == node {
@@ -139,9 +159,11 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 // Rechained records that a vbucket's chain is about to change. It must be called before the map
 // gets the new chain. Moves use [Tracker.Moved] instead.
 //
-// Voters that leave the chain stay voters. Replicas that join it count as having forgotten, because
-// they may be incomplete. Departures are recorded even before tracking has begun, because some
-// actives may already serve clients.
+// A copy that leaves the chain may still be in the active's topology, so it is added to
+// [facts].departed, unless it is already proved to be out. That is done even if no client is known
+// to have written to the bucket yet, because some actives may already serve clients.
+//
+// A replica that joins the chain may be incomplete, so it gets a gap with [Gap].Forgot set.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	if before.Equal(after) {
 		return
@@ -182,21 +204,25 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 // The proof has two stages. First the active must report a topology without those copies. Then the
 // remaining voters must reach the seqno that the active had in that report.
 type proof struct {
-	// excludes is the replica that is to be excluded, or "" if the proof only concerns departed
-	// voters. The replica remains a voter until the proof is complete.
+	// excludes is the unresponsive replica that is being taken out of the active's topology. It is ""
+	// if the proof only concerns copies that have left the chain. Until the proof is complete, the
+	// replica is still assumed to count towards durable writes.
 	excludes string
-	// sent is when the active accepted a topology without that replica. Polls from before that time
-	// are ignored.
+	// sent is when the active accepted a topology without the replica in the field excludes. Polls
+	// from before that time are ignored.
 	sent time.Time
-	// active is the node that has reported a topology without the copies in question. It is ""
-	// during the first stage. If another node becomes active, the second stage begins again.
+	// The field active is the node whose active copy has reported a topology without the copies that
+	// are being removed. It is "" until there is such a report. If another node becomes active, the
+	// proof starts again from that node's report.
 	active string
-	// seqno is the active's high seqno in that report. The copies in question can have confirmed no
-	// write beyond it.
+	// seqno is the high seqno that the active had when it reported the topology without the copies
+	// that are being removed. Those copies can't have confirmed any later write.
 	seqno uint64
 }
 
-// prove advances the proof for a vbucket by one poll.
+// prove uses a poll to advance a vbucket's [proof] that certain copies no longer count towards its
+// durable writes. If the poll completes the proof, the tracker stops counting those copies as
+// voters.
 func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	proof, active := t.proofs[vb], p.copy(vb, chain.Active())
 	if (proof.excludes == "" && len(t.departed[vb]) == 0) || p.At.Before(proof.sent) {
@@ -237,8 +263,9 @@ func (t *Tracker) exclude(key Key) {
 	t.setGap(key, gap)
 }
 
-// Proving reports whether another poll is likely to complete a proof. That is so if the proof is
-// only waiting for replicas to catch up, and all those replicas have their streams.
+// Proving reports whether it is worth polling again, because the next poll is likely to complete a
+// [proof] that a copy no longer counts towards durable writes. That is so if the proof is only
+// waiting for the remaining replicas to catch up, and all of them have their streams.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for vb, proof := range t.proofs {
 		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
@@ -250,16 +277,17 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 	return false
 }
 
-// excludeAfter is how long a replica must be unresponsive before it is excluded. Until then a
-// failover needs the replica, because it may still be confirming writes.
+// excludeAfter is how long a replica must be unresponsive before it is taken out of its active's
+// topology. While it is in the topology, it may still be confirming durable writes, so a failover
+// of the active can't ignore it.
 const excludeAfter = 10 * time.Second
 
-// NextTopology decides which topology an active needs while it serves clients, and one of its
-// replicas is unresponsive. The result ok is false if no topology has to be sent.
+// NextTopology returns the topology for an active that serves clients while one of its replicas is
+// unresponsive. The last result is false if no topology has to be sent.
 //
-// A replica is left out once it has been unresponsive for [excludeAfter], provided that the other
-// copies are a majority. The result excludes names the replica that is newly left out, if there is
-// one. Pass it to [Tracker.Excluding] once the active has accepted the topology.
+// A replica is left out of the topology once it has been unresponsive for [excludeAfter], provided
+// that the other copies are a majority. The second result names the replica that is newly left out,
+// if there is one. Pass that name to [Tracker.Excluding] once the active has accepted the topology.
 func (t *Tracker) NextTopology(
 	now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies,
 ) (topology vbmap.Chain, excludes string, ok bool) {
@@ -282,8 +310,9 @@ func (t *Tracker) NextTopology(
 	return topology, "", t.tracking && isUsable && !slices.EqualFunc(current, [][]string{topology}, slices.Equal)
 }
 
-// Excluding records that an active has accepted a topology without a replica. The next polls
-// complete the proof.
+// Excluding records that an active has accepted a topology without the given replica. The replica
+// only counts as excluded once later polls show that the other copies have every write that it has
+// confirmed: see [proof].
 func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
@@ -297,14 +326,18 @@ func (p *poll) staysExcluded(c member) bool {
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
-// Dismiss lets a failover go ahead without replicas that don't answer. It concerns the vbuckets
-// whose actives are on the nodes in the argument lost. Normally a replica is excluded by giving its
-// active a topology without it, but these actives can no longer be given a new topology.
+// Dismiss lets a failover go ahead although some replicas don't answer. The argument lost lists the
+// nodes that are being failed over, and only the vbuckets with an active on those nodes are
+// affected.
 //
-// The argument confirmed comes from the agents of the unresponsive nodes. Each agent has ended the
-// streams into its node, and reports up to which seqno each replica may have confirmed writes. A
-// vbucket's unresponsive replicas are only excluded if a survivor that is in sync has reached all
-// those seqnos.
+// A failover can only ignore a replica if the other copies have every write that the replica has
+// confirmed. Normally the manager ensures that by first giving the active a topology without the
+// replica, but these actives can no longer be given one.
+//
+// So Dismiss relies on the agents of the unresponsive nodes. Each agent has ended the streams into
+// its node, and has reported up to which seqno each replica may have confirmed writes. The argument
+// confirmed has those reports. A vbucket's unresponsive replicas are marked as excluded if a
+// remaining copy that is in sync has reached all their seqnos.
 func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
 	for name, seqnos := range confirmed {
 		most := workercmd.Confirmed{}
@@ -321,8 +354,11 @@ func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]wo
 	}
 }
 
-// dismiss is [Tracker.Dismiss] for one vbucket. If it excludes the unresponsive replicas, it also
-// gives a gap to each survivor that lacks some of the writes that those replicas have confirmed.
+// dismiss is [Tracker.Dismiss] for one vbucket. The argument survivors lists the chain's members
+// that aren't being failed over.
+//
+// Some of the copies that answer may lack writes that the unresponsive replicas have confirmed. If
+// dismiss excludes the unresponsive replicas, it marks those copies as not in sync.
 func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers map[string]workercmd.Copies) {
 	silent := lists.Keep(survivors, func(node string) bool { _, answered := answers[node]; return !answered })
 	synced := lists.Keep(lists.Exclude(survivors, silent...), func(node string) bool { return t.inSync(Key{vb, node}) })
@@ -333,8 +369,9 @@ func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers 
 		if gap.Excluded {
 			continue
 		} else if !known || gap.Forgot {
-			// It is unknown what this replica has confirmed. If it has restarted, it may have
-			// confirmed more before the restart than its agent knows.
+			// This replica can't be excluded, because it is unknown which writes it has confirmed. Either
+			// its agent hasn't reported that, or the replica may have restarted, and confirmed more
+			// before the restart than its agent knows.
 			return
 		}
 		needed = max(needed, seqno)

@@ -25,10 +25,12 @@ type watched struct {
 	// streamless has the replicas that had no stream, although their active served clients. Such a
 	// replica only gets a gap if the next poll finds no stream either.
 	streamless map[Key]bool
-	// actives describes the copies that the map named as active, if their nodes answered.
+	// actives has the state of each copy that was the active according to the map. It leaves out the
+	// copies whose nodes didn't answer.
 	actives map[Key]watchedActive
-	// The field uneventful is the last poll that was judged, provided that judging it has changed
-	// nothing. Otherwise the field is nil. See steady.go.
+	// The field uneventful is the last poll that was evaluated in full, or nil if that poll changed
+	// anything. While later polls have the same answers, [Tracker.Watch] skips the check of each
+	// vbucket: see steady.go.
 	uneventful *Poll
 }
 
@@ -45,20 +47,22 @@ type watchedActive struct {
 	// stuck means that a durable write has been waiting for its confirmations for longer than
 	// [maxLag]. The replicas may have the write all the same, if only their confirmations are slow.
 	stuck bool
-	// unheard is only set during a move that has added its new chain to the topology. It names a
-	// node of that chain that has heard nothing from the active for longer than [maxLag], so that
-	// its link seems to hang. It is empty if there is no such node.
+	// unheard names a node whose link from the active seems to hang during a move: the node has
+	// received nothing from the active for longer than [maxLag]. Only the nodes of the move's new
+	// chain are checked, and only while that chain is in the active's topology. The field is empty if
+	// there is no such node.
 	unheard string
 }
 
-// Watch evaluates a poll that may have overlapped with other operations. It only opens and closes
-// the gaps of replicas whose actives serve clients. It leaves restarts and the proofs about voters
-// to [Tracker.Observe].
+// Watch evaluates one of the periodic polls, which may have overlapped with other operations. It
+// only updates which replicas are in sync, and only for actives that serve clients. Detecting
+// restarts, and proving that copies are out of a topology, is left to [Tracker.Observe].
 //
 // The argument asked lists the nodes that were polled. The argument latest is the map as it was
-// after the poll; vbuckets whose chains have changed are skipped. The argument stale means that the
-// facts have changed during the poll. The answers may then be older than the facts, so they only
-// count as signs of life.
+// after the poll. Vbuckets whose chains have changed meanwhile are skipped.
+//
+// The argument stale means that the tracker's stored state has changed during the poll. The answers
+// may then be older than that state, so they only serve to show that the nodes are alive.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
@@ -139,12 +143,14 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node):
-		// Closing the gap would make the replica a voter, so the janitor has to put it back into
-		// the topology first.
+		// Keep the gap, even if the replica has caught up. Without it, the tracker would assume that
+		// the replica counts towards durable writes, but the active's topology doesn't name it. The
+		// janitor has to put it back into the topology first.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// If the replica has only caught up in memory, a crash would reopen the gap. So the node
-		// can only be trusted to have the changes on disk that are older than the gap.
+		// If the replica has only caught up in memory, a crash would lose the changes that it has just
+		// received. So move the node's time in savedUntil back to when the replica began to lack
+		// changes.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
@@ -188,8 +194,9 @@ func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 type Safety struct {
 	// Losses lists the changes that may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
-	// OutOfSync counts the vbuckets with a replica that is not in sync, or that lacks fresh proof
-	// that it keeps up.
+	// OutOfSync counts the vbuckets with a replica that is not in sync. It also counts those for
+	// which the latest polls leave that in doubt, for example because a replica's node has missed a
+	// poll, or its link is slow.
 	OutOfSync int
 	// Lag is the total number of changes that the replicas had yet to receive.
 	Lag uint64
@@ -294,7 +301,8 @@ func (t *Tracker) isActiveDown(key Key) bool {
 	case latest.copies == nil:
 		return false
 	case state == mcbp.VBucketDead:
-		// The old active is dead for a moment in every takeover, so it takes two polls to be sure.
+		// In every takeover, the old active is dead for a moment before the map changes. So only count
+		// the active as down if the previous poll found it dead too.
 		return len(snapshots) > 1 && snapshots[len(snapshots)-2].copies[key.VB].State == mcbp.VBucketDead
 	default:
 		return state != mcbp.VBucketActive && named && watched.state == state
@@ -305,9 +313,11 @@ func (t *Tracker) isActiveDown(key Key) bool {
 // disk. That is normal after a backfill, until the backfill is on disk.
 //
 // The sign is a durable write that the replica has received, but has neither confirmed nor
-// persisted. Such a replica confirms no later write either. The write only counts in two cases.
-// Either the active had already committed or aborted it at an earlier poll, or it is still pending
-// after [maxLag]. The second case is needed because an inherited write never times out.
+// persisted. Such a replica confirms no later write either. Any replica is in that state for a
+// moment, so the write must also be old enough, in one of two ways:
+//   - The active had already committed or aborted it at an earlier poll.
+//   - It is still pending after [maxLag]. This case is needed because a write that the active has
+//     taken over from its predecessor never times out, and so may stay pending.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]
@@ -321,10 +331,12 @@ func (t *Tracker) awaitsDisk(c member) bool {
 	})
 }
 
-// slowLink reports whether a replica's agent measures a lag above [maxLag]. The agent polls the
-// active over the same route as the stream, so it notices a slow link even if there are no writes.
-// The result is false if either copy has just changed its state, because the agent may not have
-// polled the new active yet.
+// slowLink reports whether the replica c is more than [maxLag] behind its active, as measured by
+// the agent on the replica's node. The agent polls the active over the same route as the stream, so
+// it notices a slow link even if there are no writes.
+//
+// The result is false if the active or the replica has just changed its state, because the agent
+// may not have polled the new active yet.
 func (t *Tracker) slowLink(c member) bool {
 	steady := func(node string, state mcbp.VBucketState) bool {
 		return !slices.ContainsFunc(t.node(node).snapshots, func(s snapshot) bool { return s.copies[c.VB].State != state })

@@ -66,14 +66,16 @@ type Janitor struct {
 	*Parts
 	*repair.Repairer
 	Standalone *standaloneBuckets
-	// Demotions publishes the actives that a run has demoted in favour of their replicas.
+	// Demotions publishes an event when a janitor run has replaced a node's actives with their
+	// replicas, so that the actives can be moved back later.
 	Demotions actors.Bus[catalog.Failback]
 	// Shortened publishes the buckets in which a run has emptied replica slots.
 	Shortened actors.Bus[ShortenedBucket]
 	runs      atomic.Int64
 }
 
-// ShortenedBucket is the name of a bucket that needs a rebuild.
+// ShortenedBucket is the event that a repair has dropped replicas from a bucket's chains, so that
+// these replicas have to be rebuilt. Its value is the bucket's name.
 type ShortenedBucket string
 
 // New returns a janitor. Its process must be started separately.
@@ -126,8 +128,8 @@ const (
 	ReasonReturned = "node returned"
 	ReasonPeriodic = "periodic"
 	ReasonFailover = "failover"
-	// ReasonResume is for a manager that starts during a maintenance window. The run only resumes
-	// replication.
+	// ReasonResume is for the janitor run of a manager that starts during a maintenance window. Such
+	// a run only resumes replication, and repairs nothing else.
 	ReasonResume = "maintenance"
 	// ReasonOutdated is for a node that returns during a maintenance window or a rebalance, and may
 	// still serve vbuckets that were failed over or deleted while it was away. The run only stops
@@ -143,8 +145,11 @@ type Request struct {
 	Reason string
 	// Buckets are the buckets to check; nil means all.
 	Buckets []string
-	// Discard are nodes whose diverged copies may be deleted if no chain needs them. MustSave is as
-	// in [repair.Options].
+	// Discard lists the nodes whose copies may be deleted even if they have changes that the active
+	// lacks, provided that no chain needs those copies. The changes are saved first.
+	//
+	// MustSave says what happens if saving isn't set up for such a node. If MustSave is set, the copy
+	// is kept and the run fails. Otherwise the copy is deleted without being saved.
 	Discard  []string
 	MustSave bool
 	// Unattended means that nobody is waiting for the report, so streams over a hung link can be
@@ -271,8 +276,9 @@ func (p *process) next(c *actors.Context) {
 // run stops waiting for unresponsive failed-over nodes, but otherwise continues.
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
-	// The failed-over nodes whose engines have stopped are left out. Their agents back off before
-	// they try the engine again, which would delay each bucket's rebuild.
+	// Check the identity of each member's engine, except on failed-over nodes whose engines have
+	// stopped. The agents of those nodes back off before they try the engine again. Waiting for them
+	// would delay this run, and with it the rebuild of each bucket's replicas.
 	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
 	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
@@ -311,21 +317,24 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 }
 
 func (p *process) repair(ctx context.Context, request Request, bucket string, awaitStart func()) cluster.JanitorBucketReport {
-	// A periodic run must not write to the store each time.
+	// A repair writes a new epoch to the store. Periodic runs are too frequent for that, so they
+	// first check whether there is anything to repair.
 	options := repair.Options{
 		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
 	if request.Reason == ReasonFailover && request.Unattended {
-		// The rebuild is waiting for this run, so skip the repair if a check finds no need for it.
-		// But only a full run reports lost vbuckets, so don't skip it if there are any.
+		// The rebuild of replicas after a failover can't start until this run has ended. To save time,
+		// first check whether there is anything to repair. The exception is a bucket with vbuckets that
+		// have no active, because only a full repair reports those as lost.
 		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil &&
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded {
-		// This run doesn't begin with a check that could be batched with the checks of other
-		// buckets. So wait for this bucket's turn now, and let the repair begin with the latest
-		// document.
+		// The repair would call awaitStart by itself, but only after it has read the bucket's document.
+		// That order lets the initial checks of all buckets share their messages to the nodes. This run
+		// makes no such check, so wait for the bucket's turn now, and let the repair begin with the
+		// latest document.
 		awaitStart()
 	}
 	if request.Unattended {
@@ -439,8 +448,9 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
-	// Bring the joining nodes up to date with any earlier raises of the maximum TTL. Later raises
-	// are sent to them as to any other server.
+	// If the bucket's maximum TTL was raised while these nodes weren't its servers, they may still
+	// have the old value, and would apply it to their new copies. So correct them now. They get any
+	// later raise like every other server.
 	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil {
 		return err
 	}

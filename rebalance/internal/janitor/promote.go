@@ -26,9 +26,9 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
 	if errors.As(held, new(*cluster.HalfBuilt)) {
-		// Record a possible loss, because promoting a half-built copy may lose documents for good.
-		// After a conflict between copies, the other copies keep the changes that the promoted copy
-		// lacks, but in this case no copy has those changes.
+		// The promoted copy never finished its first backfill, so record a possible loss. When an
+		// operator chooses between conflicting copies, the other copies keep the changes that the
+		// chosen one lacks. Here no copy is complete, so documents may be lost for good.
 		doc, err := j.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return err
@@ -115,7 +115,8 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 	return errors.Join(err, j.Workers.Release(ctx, bucket, doc.Servers, token))
 }
 
-// candidates returns the nodes among whose copies an operator has to choose.
+// candidates returns the nodes whose copies an operator may promote to active. The argument is the
+// reason why the janitor couldn't repair the vbucket by itself.
 func candidates(held error) (nodes []string) {
 	var orphaned *cluster.OrphanedData
 	if errors.As(held, &orphaned) {

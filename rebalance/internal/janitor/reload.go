@@ -14,15 +14,19 @@ import (
 )
 
 // If an engine loads a bucket while its disk is full, that bucket refuses clients until it is
-// loaded again. So the janitor unloads the bucket once the disk has room. The bucket is then loaded
-// in the same way as after a restart of the engine. Normally the watcher loads it at once. On a
-// failed-over node, the bucket is only loaded as part of the node's return.
+// loaded again. So the janitor unloads the bucket once the disk has room.
 //
-// An incarnation is one load of a bucket on a node.
+// The manager then finds the bucket missing, as after a restart of the engine. Normally
+// [nodes.Nodes.Watcher] loads it again at once. On a failed-over node, the bucket is only loaded
+// when the node is about to be added back.
+//
+// An incarnation is one lifetime of a bucket in an engine, from its loading until it is unloaded or
+// the engine stops.
 
 const (
-	// reloadInterval is the time between two attempts to reload a bucket. The engine doesn't retry
-	// its failed writes, so only a reload shows whether the disk works again.
+	// reloadInterval is the time between two attempts to reload a bucket that refuses clients because
+	// its disk was full. The engine never retries the writes that failed during the warm-up, so
+	// reloading the bucket is the only way to find out whether the disk works again.
 	reloadInterval = 30 * time.Second
 	// roomPerVBucket is about how many bytes a warm-up appends to each file.
 	roomPerVBucket = 8 << 10
@@ -56,8 +60,10 @@ func (p *process) reloadRefused(ctx context.Context) {
 	}
 }
 
-// tryUnload unloads an incarnation, and reports whether it has tried to. It doesn't try during a
-// maintenance window, while the node is down, or while its disk is known to be full or failing.
+// tryUnload unloads a bucket that refuses clients because its node's disk was full during the
+// warm-up. It reports whether it has made an attempt, successful or not. It makes none during a
+// maintenance window, while the node is down, or while the node's disk is known to be full or
+// failing.
 func (p *process) tryUnload(ctx context.Context, incarnation repair.RefusedIncarnation) bool {
 	node, free := p.Health.Node(incarnation.Node), p.Health.FreeDisk(incarnation.Node, incarnation.Bucket)
 	if p.Maintenance.On() || node.State != cluster.NodeUp || node.DiskFails {

@@ -42,16 +42,17 @@ func (j *Janitor) SaveOutside(ctx context.Context, doc store.BucketDoc, node str
 	return j.SaveDiverged(ctx, doc, node, vbs...)
 }
 
-// Prune deletes the unreadable documents of a node's actives, and records how to restore them. The
-// other copies must have been saved.
+// Prune deletes the documents that a node can't read from its active copies of the given vbuckets,
+// and records how to restore them. The caller must first have saved the other nodes' copies of
+// these vbuckets, for example with [Janitor.SaveCopies].
 func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	tails, err := j.wholeCopies(ctx, doc, node, vbs)
 	if err != nil || tails == nil {
 		return err
 	}
 	p := j.Parts
-	// The guard checks every command on its way to a worker. This request doesn't go to a worker,
-	// so it has to be passed through the guard here.
+	// Check that the manager may change this bucket. Commands for a bucket's workers get that check
+	// automatically, but this request doesn't go through a worker.
 	if err := p.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil {
 		return err
 	}

@@ -23,15 +23,16 @@ import (
 // the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
-// marks returns the store's record diverged/BUCKET, which was added in release 0.5. It lists the
-// diverged copies that are being saved, or have been.
+// marks returns the store's record diverged/BUCKET, which was added in release 0.5. It has a
+// [diverged.Mark] for each copy whose diverged changes are being saved, or have been.
 //
-// If the store is restored from an older copy, it may have outdated marks. These are harmless: a
-// mark only applies while the vbucket's copy still has the high seqno in the mark, and the copy
-// only counts as saved if it is also on the mark's history branch. The store may also lack later
-// marks, and those changes are then saved again. One risk remains: a copy whose save was
-// interrupted is still a replica, and if its mark is missing, the copy may be deleted without
-// having been saved.
+// Restoring the store from an older copy has these effects:
+//   - The record may have outdated entries. These are harmless. An entry only applies while its
+//     copy still has the high seqno in the entry, and the copy only counts as saved if it is also
+//     on the entry's history branch.
+//   - The record may lack later entries. Those changes are then saved again.
+//   - One risk remains. If a save was interrupted, its copy is still in the replica state. Without
+//     its entry, that copy may be deleted although it hasn't been saved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }
@@ -111,7 +112,10 @@ func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc)
 }
 
 // SaveDiverged saves the changes of a bucket that only a failed-over node has. The node must have
-// loaded the bucket, and nothing else may run. The argument whole is as in [repair.Repairer.Save].
+// loaded the bucket, and no other operation may change the cluster meanwhile.
+//
+// If the argument whole lists vbuckets, SaveDiverged only handles those, and saves the node's
+// entire copies of them: see [repair.Repairer.Save].
 func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}

@@ -16,8 +16,8 @@ import (
 // may be moving. A failure only wastes disk space until the next run, and is no reason to refuse a
 // rebalance.
 func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
-	// Clean up even if the bucket's Copy setting doesn't ask for file copies now, because the
-	// setting may have changed since the moves.
+	// Moves only copy files in buckets with full eviction, so no other bucket has file snapshots.
+	// Don't check the bucket's Copy setting too, because it may have been changed since the moves.
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction {
 		return
 	}

@@ -12,11 +12,15 @@ import (
 // that bucket has been repaired.
 const headStart = time.Second
 
-// repairStaggered repairs one bucket after the other, but lets slow repairs overlap. It calls the
-// function repair for all buckets at once, so that their initial checks can be batched into the
-// same messages to each node. Before that function takes an epoch, it must call awaitStart, which
-// waits for the bucket's turn. Panics are propagated to the caller, so that they crash the janitor
-// and not the program.
+// repairStaggered repairs one bucket after the other, but doesn't let a slow repair hold up the
+// next for longer than [headStart].
+//
+// It calls the function repair for all buckets at once, so that their initial checks can share the
+// same messages to each node. Before that function takes a new epoch and begins to make changes, it
+// must call awaitStart, which blocks until it is the bucket's turn.
+//
+// A panic in that function is propagated to the caller, so that it crashes the janitor and not the
+// program.
 func repairStaggered(
 	buckets []string, repair func(bucket string, awaitStart func()) cluster.JanitorBucketReport,
 ) []cluster.JanitorBucketReport {

@@ -31,8 +31,8 @@ type bucketExists string
 
 func (e bucketExists) Error() string { return fmt.Sprintf("bucket %q exists", string(e)) }
 
-// Is makes the error match [cluster.ErrExists], and [store.ErrConflict], whose own text is about
-// concurrent writes.
+// Is makes the error match both [cluster.ErrExists] and [store.ErrConflict]. The error doesn't
+// simply wrap ErrConflict, because that error's text is about concurrent writes.
 func (e bucketExists) Is(target error) bool {
 	return target == cluster.ErrExists || target == store.ErrConflict
 }
@@ -40,7 +40,8 @@ func (e bucketExists) Is(target error) bool {
 // standaloneBuckets finds standalone buckets on members, and takes them over.
 type standaloneBuckets struct {
 	*Parts
-	// mu is held during a take-over. logged has the last refusal for each bucket.
+	// mu is held while a bucket is being taken over. The field logged has, by bucket, the reason that
+	// was last logged for not taking the bucket over.
 	mu     sync.Mutex
 	logged map[string]string
 	// separate holds, by name, the buckets that have documents on members but cannot be taken over.
@@ -159,8 +160,10 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	return true, b.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
-// checkTakeOver rejects settings that can't be applied to a standalone bucket, or that can only be
-// applied with consent.
+// checkTakeOver checks the settings in a request to create a bucket whose documents already exist
+// on a standalone node. It rejects the settings that can't be changed for existing documents. It
+// also rejects a maximum TTL, which has to be set by a later edit, because applying it to those
+// documents needs the operator's consent.
 func checkTakeOver(config cluster.BucketConfig) error {
 	if config.Kind == cluster.Ephemeral || settings.Backend(config) != "" ||
 		settings.WithoutDefaults(config.BucketSettings).ConflictResolution != "" {

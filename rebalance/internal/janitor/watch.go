@@ -55,8 +55,9 @@ func (p *process) handlePollMessage(c *actors.Context, msg any) bool {
 	return true
 }
 
-// watch polls all buckets in parallel, so that an unresponsive node costs only one timeout. It
-// skips held buckets, whose maps may be wrong.
+// watch polls the copies of all buckets in parallel, so that an unresponsive node costs only one
+// timeout. It skips the buckets that the manager refuses to change, because their stored maps may
+// be wrong.
 func (j *Janitor) watch(ctx context.Context) error {
 	docs, err := j.Buckets.List(ctx)
 	if err != nil {

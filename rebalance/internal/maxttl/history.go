@@ -23,29 +23,33 @@ type past struct {
 	//
 	// Invariant: Raised implies Pending.
 	Raised bool `json:"raised,omitempty"`
-	// Origins are the own limits that the collection's creation event may carry in some vbucket,
-	// oldest first. The first origin is normally the limit that the collection was created with.
-	// There can be more, because a vbucket that is flushed or recreated gets a new creation event,
-	// with the limit of that moment.
+	// Origins lists the maximum TTLs that the collection's creation event may carry in some vbucket,
+	// oldest first. The first is normally the value that the collection was created with. There can
+	// be more, because a vbucket that is flushed or recreated gets a new creation event, with the
+	// value of that moment.
 	//
-	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The
-	// default collection has no origins, because it has no creation event.
+	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The default
+	// collection has no origins, because it has no creation event.
 	Origins []origin `json:"origins,omitempty"`
-	// Branches is the checksum of the vbuckets' histories that [History.After] was given at the
-	// collection's last modification, or 0 if that was unknown. If the checksum is different at the
-	// next modification, a vbucket may have got a new creation event in between.
+	// Branches serves to detect whether a vbucket was flushed or recreated, and so got a new creation
+	// event for the collection. It is the checksum of the vbuckets' histories that was passed to
+	// [History.After] when the collection's maximum TTL was last changed, or 0 if that was unknown. A
+	// different checksum at the next change means that this may have happened in between.
 	Branches uint32 `json:"branches,omitempty"`
 }
 
-// origin is an own limit that a collection's creation event may carry.
+// origin is a maximum TTL that a collection's creation event may carry in some vbucket. A new copy
+// learns that value first, before any later change of it.
 type origin struct {
 	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest effective limit that the collection may have had since this origin,
-	// while its own limit was different from the field Limit. It is 0 if the collection has had no
-	// other own limit. It only covers limits that have been replaced, so it leaves out the current
-	// limit. It never decreases. If Highest is above the origin's limit, the collection must not
-	// return to the origin's limit.
+	// Highest says whether the collection may go back to the maximum TTL in the field Limit. It must
+	// not if Highest is above that limit, because new copies would then apply the lower limit to
+	// documents that were written under the higher one.
+	//
+	// Highest is the highest maximum TTL that may have applied to the collection under any other
+	// setting since this origin, or 0 if there was no other setting. A setting is only counted once
+	// it has been replaced, so the current one is left out. The value never decreases.
 	Highest int64 `json:"highest,omitempty"`
 }
 
@@ -53,12 +57,13 @@ type origin struct {
 // origin is dropped, so that the first origin and the latest ones remain.
 const maxOrigins = 16
 
-// Unknown returns the history to assume for a bucket whose history was never recorded. The argument
-// l has the bucket's current limits, and the argument raised says whether any of its limits has
-// ever been raised.
+// Unknown returns a cautious history for a bucket whose history was never recorded. The argument l
+// has the bucket's current maximum TTLs, and the argument raised says whether any of them has ever
+// been raised.
 //
-// If a limit has been raised, every collection counts as having a pending raise. Otherwise only the
-// collections with an own limit count as having a pending modification.
+// If one has, the result assumes that every collection has had a raise that some copy may still
+// lack. Otherwise it only assumes that some copy may lack the latest setting of each collection
+// that has a maximum TTL of its own.
 func Unknown(l Limits, raised bool) History {
 	h := History{}
 	for id := range l.exists {
@@ -70,9 +75,10 @@ func Unknown(l Limits, raised bool) History {
 }
 
 // AfterRestore returns the history to assume if h and l come from an older copy of the store, such
-// as a restored backup. The limit of any collection may have been raised since that copy was made.
-// So every collection counts as having a pending raise, and its own limit in l is recorded as an
-// origin.
+// as a restored backup. The maximum TTL of any collection may have been raised since that copy was
+// made. So the result assumes that every collection has had a raise that some vbucket copy may
+// still lack. It also assumes that the collection's creation event may carry the value in l: see
+// [origin].
 func (h History) AfterRestore(l Limits) History {
 	after := History{}
 	for id := range l.exists {
@@ -127,14 +133,15 @@ func (p past) unusedAbove(limit int64) int64 {
 	}
 }
 
-// MustWait reports whether an edit has to wait until all copies have the earlier modifications on
-// disk. The arguments are as for [History.Check]. There are two reasons to wait:
-//
-//   - The edit modifies a collection that has a pending raise. The new modification would replace
-//     the raise in the streams, so a copy that lags would never apply the raise.
-//   - The edit lowers the bucket's limit below the effective limit of a collection that has a
-//     pending modification. A copy that lacks the modification may still let the collection inherit
-//     the bucket's limit, and would apply the new, lower one.
+// MustWait reports whether an edit of the maximum TTLs has to wait until all copies have the
+// earlier edits on disk. The arguments now and next have the limits before and after the edit.
+// There are two reasons to wait:
+//   - The edit changes the limit of a collection whose earlier raise may not have reached all
+//     copies. The new change would replace the raise in the DCP streams, so a copy that lags would
+//     never apply the raise.
+//   - The edit lowers the bucket's limit below that of a collection whose last change may not have
+//     reached all copies. In a copy that lacks that change, the collection may still inherit the
+//     bucket's limit, and would get the new, lower one.
 func (h History) MustWait(now, next Limits) bool {
 	bucket := next.resolve(inherited)
 	for id, p := range h {
@@ -170,13 +177,13 @@ func (h History) After(now, next Limits, branches uint32) History {
 	return after
 }
 
-// leave records that a modification is replacing the collection's own limit. The argument own is
-// the limit that is being replaced, and the argument branches is as for [History.After].
+// leave records that the collection's maximum TTL is being changed. The argument own is the old
+// value, and the argument branches is as for [History.After].
 //
-// The replaced limit becomes an origin if a creation event may have been written while it was in
-// force. That is so at the collection's first modification, and whenever the checksum has changed
-// since the last modification or is unknown. The replaced limit also counts towards the field
-// Highest of all other origins.
+// The old value is added to p.Origins if a vbucket may have written the collection's creation event
+// while that value was in force. That is so at the collection's first change, and whenever branches
+// is unknown or differs from its value at the previous change. For all the other origins, the old
+// value counts towards [origin].Highest.
 func (p *past) leave(own int64, branches uint32) {
 	isNewOrigin := branches == 0 || branches != p.Branches
 	p.Branches = branches

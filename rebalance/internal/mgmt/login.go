@@ -32,8 +32,9 @@ const (
 type logins struct {
 	source Source
 	checks chan struct{}
-	// unverified has an entry for each request that waits for the check of its login.
-	// unverifiedChanges is the same for changes of collections, which don't take request slots.
+	// These two semaphores limit how many requests may be waiting for their login to be checked. The
+	// field unverifiedChanges is for requests that change collections, which have limits of their
+	// own. The field unverified is for all other requests.
 	unverified, unverifiedChanges chan struct{}
 	salt                          [16]byte
 	// generation is part of each cache key, so that a change of the users also invalidates the

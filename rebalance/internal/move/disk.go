@@ -28,23 +28,25 @@ type diskWait struct {
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
 	interval time.Duration
-	// received lists the nodes that are known to have received that seqno, at least in memory.
+	// received lists the nodes that are known to have received the changes up to the field seqno, at
+	// least in memory.
 	received []string
 }
 
-// seqnoToPersist returns the seqno that the copies must persist. The argument now has the old
-// active's current seqnos. Normally the result is its high seqno.
+// seqnoToPersist returns the seqno that the move's copies must persist before the move continues.
+// The argument now has the old active's current seqnos. Normally the result is its high seqno.
 //
-// A swap (a move that only reorders a chain) may wait for a lower seqno if it is part of a
-// handover. A handover moves one bucket after the other, but the buckets share the disks. So all
-// swaps of the handover only wait for the writes from before the handover began, and one round of
-// flushes then serves all buckets. The effect is the same as if all these swaps had begun their
-// wait at that time, and had been queueing for their switch ever since.
+// A lower seqno may be enough in a handover, which moves the actives off a node that is about to
+// stop. Its moves are swaps: they only reorder a chain. A handover moves one bucket after the
+// other, but the buckets share the disks. So its swaps only wait for the writes from before the
+// handover began, and one round of flushes then serves all buckets. That is as safe as if all the
+// swaps had begun their wait at that time, and had been queueing for their takeover ever since.
 //
-// A swap must still wait for all writes up to now in two cases. The first is that its vbucket has
-// had a durable write since the handover began, because the new chain didn't have to confirm that
-// write. The second is that one of the disks that the swap waits for isn't seen to work. Such a
-// disk might persist the earlier seqno, and nothing after it: see [Mover.ShareWait].
+// A swap must still wait for all writes up to now in two cases:
+//   - Its vbucket has had a durable write since the handover began. The new chain didn't have to
+//     confirm that write.
+//   - One of the disks that it waits for hasn't been seen to persist anything lately: see
+//     [Mover.ShareWait]. Such a disk might persist the earlier seqno, and nothing after it.
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
@@ -54,16 +56,20 @@ func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	return now.High
 }
 
-// ShareWait lets the swaps that start from now on share the handover's wait for the disks. The
-// argument earlier has the nodes' copies as they were when the handover began. The argument
-// flushing lists the nodes whose disks are seen to work. A swap only shares the wait if all the
-// nodes that it waits for are in that list.
+// ShareWait shortens the wait for the disks during a handover, which moves the actives off a node
+// that is about to stop. The swaps that start from now on only wait until the writes from before
+// the handover are on disk: see [Plan.seqnoToPersist].
+//
+// The argument earlier has the nodes' copies as they were when the handover began. The argument
+// flushing lists the nodes that have been seen to persist changes. A swap only gets the shorter
+// wait if all the nodes that it waits for are in that list.
 func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string) {
 	m.earlier, m.flushing = earlier, flushing
 }
 
-// earlierOf returns the value of [Plan].earlier for a move that starts now. It is zero unless all
-// the disks that the move waits for are seen to work.
+// earlierOf returns the state that a move's old active had when the handover began, for
+// [Plan].earlier. It returns the zero value, so that the move waits for all writes, if any disk
+// that the move waits for hasn't been seen to persist changes.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	if len(exclude(p.persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]
@@ -118,8 +124,9 @@ func (m *Machine) checkDisks() []Effect {
 	return append(effects, m.probe()...)
 }
 
-// noteReceived handles a node's answer to a probe. Once all the nodes that the step waits for have
-// received the data, it reports [AwaitsDisk].
+// noteReceived handles a node's answer to a query for its seqnos, while the move waits for a seqno
+// to be persisted. Once all the nodes concerned have that seqno in memory, nothing is in transit
+// any more, and only their disks are still to finish. noteReceived then reports [AwaitsDisk].
 func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	d := &m.waits.disk
 	if d.interval == 0 || has.High < d.seqno {
@@ -151,7 +158,8 @@ func (m *Machine) leavesDisksToBarrier() bool {
 	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }
 
-// hasPassedDisks reports whether no later step waits for a disk.
+// hasPassedDisks reports whether the move has no further wait for disks after its current step. The
+// last such wait is the step "barrier".
 func (m *Machine) hasPassedDisks() bool {
 	return !slices.Contains(m.steps[m.at+1:], cluster.StepBarrier)
 }

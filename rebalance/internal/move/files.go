@@ -113,7 +113,8 @@ func (m *Machine) copyResult(node, why string) Effect {
 	return Copied{Node: node, Bytes: d.bytes}
 }
 
-// skipFiles ends the step. Targets that are not done get their documents by DCP.
+// skipFiles gives up on copying files, and goes on to the move's next step. The nodes that haven't
+// loaded the files get their documents by DCP instead. The argument why is reported as the reason.
 func (m *Machine) skipFiles(why string) (effects []Effect) {
 	for _, node := range m.plan.Files {
 		if !m.downloads[node].reported {

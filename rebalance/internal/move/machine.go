@@ -109,9 +109,10 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// If a stream was opened with a token that names an owner, only that owner may reopen it.
-		// This token names no owner, so from now on the node's replication manager reopens these
-		// streams if they are lost. Streams that are already open stay open.
+		// The move may have opened these streams already, with a token that names it as their owner.
+		// Only the owner may reopen such a stream if it is lost. So request the streams with a token
+		// that has no owner, which hands them to the node's replication manager. Streams that are
+		// already open stay open.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -168,19 +169,21 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost has the streams that have ended while the request to open them was still unanswered,
-	// with the cause, by consumer. The move fails when the answer arrives.
+	// lost is for streams that have ended before their consumer answered the request to open them. It
+	// maps each such consumer to the cause. The move fails with that cause when the answer arrives.
 	lost map[string]error
-	// reopen is the set of consumers whose stream has ended before the move reached the step
-	// "stream". A consumer may have opened that stream ahead of time, and would then answer the
-	// step with a success that is out of date. So the move requests the stream from these consumers
-	// once more.
+	// reopen is the set of consumers from which the step "stream" must request the stream twice,
+	// because their stream ended before that step began. To save a round trip, a consumer may open
+	// the stream ahead of the step: see [ahead]. Its first answer would then report success for a
+	// stream that has since ended.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
-	// inSet means that the move is part of a [Set]. mustQueue means that the move has reported
-	// [AwaitsDisk], so it has to wait for [Machine.Proceed] before its switch.
+	// inSet means that the move is part of a [Set].
+	//
+	// mustQueue means that the move has reported [AwaitsDisk]. Many such moves can finish waiting at
+	// once, so each has to wait for [Machine.Proceed] before it puts its new chain into use.
 	inSet, mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
@@ -245,7 +248,8 @@ func (m *Machine) ask(node string, c workercmd.Command) Effect {
 	return ask
 }
 
-// askOnly is like ask, but doesn't let the node go on to the next step by itself.
+// askOnly is like [Machine.ask], but leaves [Ask].Next empty. The node therefore can't start its
+// command of the next step early, and waits until that command is sent.
 func (m *Machine) askOnly(node string, c workercmd.Command) Ask {
 	m.lastID++
 	m.waits.open[m.lastID] = request{node, c}

@@ -30,9 +30,12 @@ const (
 	lastRepeat  = 2 * time.Second
 )
 
-// shortOfMemory returns the producer's name if err is its temporary refusal of the command's
-// stream, and "" otherwise. The consumer forwards the refusal in its answer to ADD_STREAM. A
-// takeover that fails at any later message has already begun, and must not be retried.
+// shortOfMemory checks whether a command has failed because its producer refused the stream for
+// lack of memory, so that it can be retried. If so, it returns the producer's name, and otherwise
+// "".
+//
+// The consumer passes such a refusal on in its answer to ADD_STREAM, and only that answer counts.
+// If a takeover fails at any later message, it has already begun, and must not be retried.
 func shortOfMemory(command workercmd.Command, err error) string {
 	var refused *dcp.StreamStatusError
 	if !errors.As(err, &refused) || refused.Op != mcbp.OpDCPAddStream ||

@@ -22,16 +22,22 @@ type Mover struct {
 	// plans has the moves that haven't ended. inFlight has those of them that have started.
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits the moves in flight that are neither backfilling nor parked. The
-	// limit matters if the store stops answering, because all of these moves then get stuck after
-	// their takeovers. Clients can't find those vbuckets: only the new actives serve them, and the
-	// map still names the old actives. The same number limits the queue of ready moves, and the
-	// size of a normal batch of swaps.
+	// mostAfterBackfill limits how many moves may be in their final steps at once. It counts the
+	// moves in flight, except those that are still backfilling, or are parked while they wait for a
+	// disk.
+	//
+	// The limit matters if the store stops answering. All of these moves then get stuck after their
+	// takeovers, unable to update the map. Clients can't find their vbuckets, because only the new
+	// actives serve them, and the map still names the old actives.
+	//
+	// The same number also limits the queue of moves that wait for [Proceed], and the size of a
+	// normal batch of swaps.
 	mostAfterBackfill int
 	parked            parking
 
 	paused bool
-	// stopping is why no more moves start, or nil.
+	// stopping is the cause that was passed to [Mover.Stop], or nil before that call. Once it is set,
+	// no more moves start.
 	stopping error
 	over     bool
 
@@ -45,22 +51,27 @@ type Mover struct {
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
-	// The field sizes shows whether the vbuckets are nearly empty. If they are, mostSmall is how
-	// many backfills may run at a time. mostSmall also limits how many ready moves each node may be
-	// switching.
+	// The field sizes estimates whether the vbuckets are nearly empty. If they are, up to mostSmall
+	// backfills may run at a time.
+	//
+	// mostSmall has a second use, whatever the size of the vbuckets. A move that has waited for its
+	// disks only continues while its nodes have fewer than mostSmall moves in their final steps: see
+	// [Mover.proceed].
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps means that no move creates or deletes a copy.
 	onlySwaps bool
-	// The field starts chooses the size of the batches of new swaps. The field switches chooses the
-	// size of the batches of swaps that are ready for their switch. Both are nil unless
-	// [Mover.Hurry] was called.
+	// These two fields choose the sizes of the batches of swaps after [Mover.Hurry] was called, and
+	// are nil until then. The field starts is for batches of swaps that have yet to start. The field
+	// switches is for batches of swaps that have finished waiting for their disks, and are ready for
+	// their takeover.
 	starts, switches *urgentBatch
-	// earlier and flushing are from [Mover.ShareWait].
+	// The field earlier has the nodes' copies as they were when a handover began, and the field
+	// flushing lists the nodes that have been seen to persist changes. [Mover.ShareWait] sets both.
 	earlier  map[string]workercmd.Copies
 	flushing []string
 
-	// inSet means that the moves in flight, if any, are a set.
+	// inSet means that the moves in flight, if any, run together as one [Set].
 	inSet bool
 	// began and now are the times of the first and the latest call of [Mover.Carried].
 	began, now time.Time
@@ -85,8 +96,9 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	return m
 }
 
-// withParked returns the limits for the schedule. It raises the default limit on a node's moves,
-// because the schedule counts parked moves too.
+// withParked returns the limits to pass to the schedule. Unless the user has limited the moves per
+// node, it raises that limit to [mostParked]. The schedule counts moves that only wait for a disk
+// like any others, so with its default limit they would keep new moves from starting.
 func withParked(l schedule.Limits) schedule.Limits {
 	if l.MovesPerNode <= 0 {
 		l.MovesPerNode = mostParked
@@ -182,8 +194,9 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	return m.checkLater(effects)
 }
 
-// nextMoves first lets ready moves continue, and then starts new ones, as far as there is room for
-// moves that are past their backfill.
+// nextMoves first lets the moves continue that have finished waiting for their disks, and then
+// starts new moves. It does either only while fewer than m.mostAfterBackfill moves are in their
+// final steps.
 func (m *Mover) nextMoves() []MoverEffect {
 	room := func() int { return m.mostAfterBackfill - (m.running() - len(m.backfills)) }
 	effects := m.proceed(m.mostSmall, room())
@@ -477,8 +490,9 @@ func (m *Mover) Carried(bytes uint64, now time.Time) {
 	}
 	m.bytes.recordTraffic(bytes, now)
 	if m.inSet {
-		// A set only has small vbuckets, so its traffic says nothing about the size of the vbuckets
-		// that are left.
+		// The mover estimates the size of the remaining vbuckets from the traffic so far. A [Set] only
+		// moves small vbuckets, so its traffic would distort that estimate. Restart the estimate from
+		// here.
 		m.bytes.afterSet = m.bytes.carried
 		m.bytes.done = 0
 		m.sizes = sizeSample{carried: m.bytes.carried}

@@ -10,8 +10,9 @@ const (
 	// rebalance can pause, and the number of topologies that the janitor has to undo after a
 	// failure. It is also the default limit on the moves of a node.
 	mostParked = 512
-	// mostUnpersistedBytes bounds the data of parked moves that is only in memory, because clients'
-	// writes queue behind it for the disk.
+	// mostUnpersistedBytes limits how much unpersisted data the parked moves, which only wait for
+	// disks, may have in their new copies. The limit is needed because clients' writes have to wait
+	// until the disk has written that data.
 	mostUnpersistedBytes = 16 << 20
 	// quotaShare is a second bound on the data that is only in memory: it may take at most
 	// 1/quotaShare of the bucket's quota. Such data can't be evicted, and a node that is full
@@ -24,9 +25,10 @@ const (
 
 // parking is the state of the parked moves.
 type parking struct {
-	// The three fields list parked moves, and each is a subset of the one before. The field all has
-	// every parked move. The field building has the parked moves that build new copies. The field
-	// unpersisted has the building moves whose backfill isn't on disk yet.
+	// These three sets contain the vbuckets of parked moves, and each is a subset of the one before:
+	//   - The set all has every parked move.
+	//   - The set building has those that create new copies.
+	//   - The set unpersisted has those whose new copies don't have their backfill on disk yet.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue for the switch.
 	ready []uint16
@@ -47,19 +49,23 @@ func (p *parking) remove(vb uint16) {
 	p.ready = slices.DeleteFunc(p.ready, func(other uint16) bool { return other == vb })
 }
 
-// FitQuota lowers the limit on the unpersisted data of parked moves, so that it fits the bucket's
-// memory quota on a node. The argument is that quota in bytes, or 0 if it is unknown.
+// FitQuota adapts the mover to a bucket with little memory. Moves that only wait for disks keep
+// unpersisted data in memory, and FitQuota limits that data to a fraction of the bucket's memory
+// quota on a node. The argument is that quota in bytes, or 0 if it is unknown.
 func (m *Mover) FitQuota(bytes uint64) {
 	if bytes > 0 {
 		m.parked.unpersistedLimit = min(m.parked.unpersistedLimit, bytes/quotaShare)
 	}
 }
 
-// running counts the moves in flight that aren't parked.
+// running counts the moves in flight, except those that are parked while they wait for a disk.
 func (m *Mover) running() int { return len(m.inFlight) - len(m.parked.all) }
 
-// AwaitsDisk parks a move, if there is room for its data. If the user has set a limit on backfills,
-// no move is parked, so that each keeps counting against that limit.
+// AwaitsDisk handles a move's report that it is only waiting for disks. It parks the move, which
+// means that the move stops counting against the limits, so that others can start.
+//
+// The move isn't parked if the parked moves would then hold too much data. Nor is any move parked
+// if the user has set a limit on backfills, because that limit must not be exceeded.
 func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 	plan, ok := m.inFlight[vb]
 	if !ok || m.over || m.parked.all[vb] || m.limits.BackfillsPerNode > 0 {
@@ -102,17 +108,20 @@ func (m *Mover) Ready(vb uint16) []MoverEffect {
 		return nil
 	}
 	if !m.parked.all[vb] {
-		// The move wasn't parked, so it has counted against the limits all along, and needn't
-		// queue.
+		// Only parked moves have to queue, because parking has exempted them from the limits on
+		// concurrent moves. This move has counted against those limits all along, so it may continue at
+		// once.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)
 	return m.next()
 }
 
-// proceed lets at most count ready moves continue, oldest first. It skips a move if the node of its
-// old or its new active is too busy. The argument perNode is how many moves a node may have that
-// are past their backfill, and not parked.
+// proceed lets moves continue that have finished waiting for their disks. It takes at most count of
+// them from the queue, oldest first.
+//
+// It skips a move if the node of its old or its new active already has perNode moves in their final
+// steps. Those are the moves in flight that are neither backfilling nor parked.
 func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 || count <= 0 {
 		return nil

@@ -32,16 +32,20 @@ type Plan struct {
 	// start from that file.
 	Files   []string
 	NoFiles map[string]string
-	// PersistsActive makes the barrier wait for the old active's disk too. Otherwise a move that
-	// drops the last replica could leave durable writes in the memory of a single node.
+	// PersistsActive makes the move wait until the old active has its writes on disk too, and not
+	// only the copies that the move builds. Otherwise a move that drops the last replica could leave
+	// durable writes in the memory of a single node.
 	PersistsActive bool
 
-	// items, bytes and small are from [Plan.SetSize].
+	// items and bytes are the size of the old active, and small says whether the vbucket is small
+	// enough to be moved in a [Set]. [Plan.SetSize] sets all three.
 	items, bytes uint64
 	small        bool
-	// urgent means that the move started after [Mover.Hurry] was called. earlier is the state of
-	// the old active when the handover began. It is zero if the move doesn't share the handover's
-	// wait for the disks: see [Mover.ShareWait].
+	// urgent means that the move started after [Mover.Hurry] was called.
+	//
+	// The field earlier is the state that the old active had when a handover began. It lets the move
+	// wait only for the writes from before that time: see [Mover.ShareWait]. If it is zero, the move
+	// waits for all writes.
 	urgent  bool
 	earlier workercmd.Copy
 }
@@ -101,8 +105,9 @@ func (p Plan) Destination() string {
 	return p.To
 }
 
-// Uses reports whether the move depends on the replication between two nodes, before or
-// after its switch.
+// Uses reports whether the move depends on the replication from producer to consumer. That covers
+// the streams from the old active while the move runs, and the streams from the new active to the
+// replicas of the new chain.
 func (p Plan) Uses(producer, consumer string) bool {
 	if producer == p.From && (p.Build.Contains(consumer) || p.Fed.Contains(consumer)) {
 		return true

@@ -16,8 +16,9 @@ import (
 // had when the move began to wait. Otherwise the replication of new client writes would look like
 // progress, and would hide a hang for ever.
 
-// queue is the data that one consumer had yet to persist from the move's producer, in all vbuckets,
-// when the move began to wait.
+// queue is the backlog of one consumer at the time when the move began to wait for it. It covers
+// the changes of all vbuckets that the consumer had yet to persist from the move's producer,
+// because the move's own data may be queued behind them.
 type queue struct {
 	// ends has the seqno that the producer had at that time, by vbucket.
 	ends  map[uint16]uint64
@@ -34,7 +35,8 @@ func newQueue(producer, consumer map[uint16]workercmd.Copy) *queue {
 	return q
 }
 
-// hasAdvanced reports whether the consumer has received or persisted more of the queue.
+// hasAdvanced reports whether the consumer has worked off any of its backlog since the last call,
+// by receiving or persisting changes. The argument has the current state of the consumer's copies.
 func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 	var done uint64
 	for vb, end := range q.ends {
@@ -43,8 +45,9 @@ func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 	return q.watch.Advanced(done)
 }
 
-// WantsCopies returns the nodes whose copies would show whether the step is queued behind other
-// vbuckets. The caller reads those copies, and passes them to [Machine.CopiesRead].
+// WantsCopies helps to tell a hung move from one that is merely queued behind the replication of
+// other vbuckets. It returns the nodes whose seqnos are needed for that. The caller reads the state
+// of all the bucket's copies on each of these nodes, and passes it to [Machine.CopiesRead].
 func (m *Machine) WantsCopies() []string {
 	switch step := m.step(); {
 	case m.over, m.waits.queued, step != cluster.StepBackfill && step != cluster.StepPersist && step != cluster.StepBarrier:

@@ -72,7 +72,7 @@ type batch struct {
 	calls []call
 }
 
-// setNode is the state of a node that takes part in a set.
+// setNode is what a [Set] keeps for each node that its moves involve.
 type setNode struct {
 	// changes and reads are the moves' calls to this node that haven't been sent yet. Changes wait
 	// until the node's copies have been read once, because that reading shows the node's
@@ -139,11 +139,14 @@ func (s *Set) Begin() []Effect {
 	return s.flush()
 }
 
-// Move returns the machine of a vbucket, for the events that concern it alone: its timers, the end
-// of its stream, a stop or an abort. Their effects must go through [Set.Combine].
+// Move returns the [Machine] that moves one of the set's vbuckets. The caller passes it the events
+// that only concern that vbucket: its timers, the end of its stream, a stop or an abort. The
+// effects that the machine returns must be passed to [Set.Combine], not carried out directly.
 func (s *Set) Move(vb uint16) *Machine { return s.moves[vb] }
 
-// Combine turns the effects of one move into those of the set.
+// Combine takes the effects that the machine of vb has returned, and returns the effects that the
+// caller has to carry out instead. It merges the move's requests with those of the other moves, and
+// wraps its other effects in [OfMove].
 func (s *Set) Combine(vb uint16, effects []Effect) []Effect {
 	if len(effects) == 0 {
 		return nil
@@ -246,11 +249,14 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 	s.effects = append(s.effects, Ask{ID: s.lastID, Node: node, Command: command})
 }
 
-// sendChanges sends a node's queued changes. It may reorder them, because a move has only one
-// change at a time for each node.
+// sendChanges sends the queued commands that change a node's copies or streams, combining them
+// where possible. That may reorder them, which is harmless, because each move has at most one such
+// command queued for a node.
 func (s *Set) sendChanges(name string, n *setNode) {
-	// The token has no owner. An owner would take control of all the streams that the command
-	// retains, and the node's replication manager would then no longer restore them.
+	// ApplyStates also lists the streams that are to stay open, including those of vbuckets that
+	// aren't moving. If its token named an owner, that owner would take control of all these streams,
+	// and the node's replication manager would no longer reopen them when they are lost. So the token
+	// has no owner.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -259,9 +265,9 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		stream, _ := c.command.(workercmd.SetStream)
 		switch {
 		case isState && n.load != "" && !n.restoring:
-			// Changes of state are only combined into one ApplyStates if the bucket's incarnation
-			// on the node has an ID. ApplyStates needs that ID to notice that the engine has
-			// restarted, whereas SetState notices a restart without it.
+			// A change of state must fail if the engine has restarted meanwhile. A single SetState
+			// notices a restart by itself, but ApplyStates needs the ID that the engine was given when it
+			// loaded the bucket, n.load. So the changes are only combined if there is such an ID.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -376,8 +382,9 @@ func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	case !isWait:
 		s.answer(c, workercmd.Seqnos{High: found.HighSeqno, Persisted: found.Persisted}, nil)
 	case reading.Streams[plan.VB] != plan.From:
-		// Usually an event that reports why the stream was lost ends the move first. But an agent
-		// that has restarted sends no such event.
+		// The stream is gone, but don't fail the move at once. Usually an event is on its way that ends
+		// the move and says why the stream was lost. The wait has a limit, because an agent that has
+		// restarted sends no such event.
 		n.streamless[plan.VB] += n.interval
 		if n.streamless[plan.VB] < s.limits.Missing {
 			return false

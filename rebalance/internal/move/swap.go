@@ -15,17 +15,22 @@ const (
 	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
-	// An urgent batch, as in a handover, is sized to take urgentBatchTime. The clients of its
-	// vbuckets wait for about half of that time, and an interruption has to wait for the end of the
-	// batch. The first batch has firstUrgentBatch swaps. No batch has more than mostUrgentBatch,
-	// because larger ones save little time, and put more takeovers at risk.
+	// These constants size the batches of swaps after [Mover.Hurry] was called, as when a node is
+	// about to stop. Each batch is made so large that it should take urgentBatchTime. The clients of
+	// its vbuckets wait for about half of that time, and an operation that interrupts the moves has
+	// to wait for the end of the batch.
+	//
+	// The first batch has firstUrgentBatch swaps. No batch has more than mostUrgentBatch, because
+	// larger ones save little time, and put more takeovers at risk.
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
-	// urgentSwitchTime replaces urgentBatchTime for batches of parked swaps, which only have their
-	// switch left. On overloaded nodes, the round trips alone take as long as urgentSwitchTime, so
-	// a smaller batch would be no faster. That is why batches of parked swaps never shrink below
-	// firstUrgentBatch.
+	// urgentSwitchTime replaces urgentBatchTime for a batch of swaps that have already waited for
+	// their disks, and only have their takeover and the steps after it left.
+	//
+	// Such a batch never shrinks below firstUrgentBatch swaps, even if it misses this target. On
+	// overloaded nodes, the round trips alone take as long as urgentSwitchTime, so a smaller batch
+	// would be no faster.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 
@@ -71,10 +76,11 @@ func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 	return urgent.limit, min(urgent.limit, mostUrgentBatch-m.running())
 }
 
-// Hurry lets the batches of swaps grow. It is for a node that is about to stop: larger batches make
-// clients wait longer, but that is better than the outage that follows if the node stops first.
-// Each swap then also waits for a busy disk only once, instead of twice. Call Hurry before
-// [Mover.Begin].
+// Hurry makes the mover finish its swaps sooner, for when a node is about to stop. Call it before
+// [Mover.Begin]. It has two effects:
+//   - The batches of swaps may grow. Larger batches make clients wait longer, but that is better
+//     than the outage that follows if the node stops before its actives have moved.
+//   - Each swap waits for a busy disk only once, instead of twice.
 func (m *Mover) Hurry() {
 	m.starts = &urgentBatch{target: urgentBatchTime, least: swapBatch, limit: firstUrgentBatch}
 	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
@@ -92,8 +98,9 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// A batch with fewer than swapBatch swaps isn't timed. It counts as nearly done from the start,
-	// so its duration would say nothing about the speed of its swaps.
+	// Don't time a batch with fewer than swapBatch swaps. The next batch starts as soon as only a few
+	// swaps are still running, which for so small a batch is almost at once. Its duration would say
+	// nothing about the speed of its swaps.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}

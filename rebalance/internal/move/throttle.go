@@ -19,13 +19,13 @@ type byteLimit struct {
 	reserved float64
 	at       time.Time
 
-	// carried is the total traffic so far. afterSet is the traffic up to the last set of moves,
-	// which the estimate excludes.
+	// carried is the total traffic so far, in bytes. afterSet is the value that carried had when the
+	// last [Set] ended. Only the traffic since then is used to estimate the size of a backfill.
 	carried, afterSet uint64
 	done, running     int // number of backfills that have ended, and that are running
 }
 
-// set changes the rate. A negative balance carries over.
+// set changes the rate. If more was transferred than the old rate allowed, that debt remains.
 func (l *byteLimit) set(rate int64, now time.Time) {
 	if l.rate == 0 {
 		l.credit, l.reserved = float64(rate), 0

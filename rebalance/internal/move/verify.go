@@ -23,7 +23,8 @@ const (
 // rounds, it is enough that a copy has the active's branch, and has reached the seqno that the
 // active had in the first round.
 type comparison struct {
-	// data means that digests are wanted.
+	// The field data means that the copies are also compared by digests of their documents, and not
+	// only by their seqnos and failover UUIDs.
 	data   bool
 	round  int
 	active workercmd.Digest

@@ -18,18 +18,21 @@ type waits struct {
 	// open are the requests without an answer, by ID.
 	open      map[int]request
 	backfills []*backfill
-	// probes maps the ID of each progress query to its node. seqnos holds each node's last answer.
+	// A probe asks a node for its seqnos, to see whether it makes progress. The field probes maps the
+	// ID of each unanswered probe to its node. The field seqnos has each node's last answer.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
-	// produced is the state of all copies on the old active's node, as it was when the step first
-	// stopped making progress. It is nil until then. queues has, by consumer, the data that was
-	// waiting at that time: see queue.go.
+	// These two fields show whether a step that makes no progress is merely queued behind other
+	// vbuckets: see queue.go. The field produced is the state of all copies on the old active's node
+	// when the step first stalled, and is nil until then. The field queues has each consumer's
+	// backlog as of that time.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
 	refusals map[string]refusal
 	disk     diskWait
-	// queued means that the step is complete, and the move waits for [Machine.Proceed].
+	// queued means that the current step is complete, but that the move may only begin the next one
+	// when [Machine.Proceed] is called.
 	queued bool
 }
 

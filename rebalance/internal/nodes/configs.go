@@ -27,18 +27,22 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 
 // StoredConfig is a bucket's settings as they are stored.
 //
-// An older copy of the store may have earlier settings, or the Directory of an earlier bucket. But
-// an edit that affects the engines also publishes a newer map. With the older store, the bucket is
-// therefore held until an operator adopts it, and the adoption takes the settings from the engines.
-// If the engines' settings show that the maximum TTL was raised, the adoption records that in
-// TTLRaised and TTLServers. However, if all engines have restarted, they have forgotten both the
-// newer map and the newer settings, and are given the older settings.
+// If the store is restored from an older copy, it may have outdated settings, or the Directory of
+// an earlier bucket. The manager normally notices that, because every edit that affects the engines
+// also publishes a newer map to them. It then refuses to change the bucket until an operator adopts
+// it, which takes the settings from the engines. If those show that the maximum TTL was raised, the
+// adoption records that in TTLRaised and TTLServers.
 //
-// In such an older copy of the store, TTLHistory is corrected by [Configs.DoubtTTLHistory]. An
-// outdated TTLRaising only makes the next edit check all servers. An outdated TakenOver lets a
-// request to create the bucket change the bucket's settings. If the older store lacks the Deleted
-// of a later deletion, a new bucket may get the directory of the deleted bucket, and with it that
-// bucket's empty collections.
+// The manager can't notice it if all engines have restarted, because they have then forgotten both
+// the newer map and the newer settings. They are simply given the older settings.
+//
+// The other fields of such an older copy have these effects:
+//   - TTLHistory is corrected by [Configs.DoubtTTLHistory].
+//   - If TTLRaising is wrongly set, the next edit merely checks all servers.
+//   - If TakenOver is wrongly set, a request to create the bucket changes the existing bucket's
+//     settings.
+//   - If Deleted doesn't show a later deletion, a new bucket may get the directory of the deleted
+//     bucket, and with it that bucket's empty collections.
 type StoredConfig struct {
 	cluster.BucketConfig
 	// TakenOver means that the bucket was taken over from a node that served it without a manager,

@@ -217,14 +217,16 @@ func withDirectory(err error, config cluster.BucketConfig) error {
 }
 
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
-// from 8.0 on don't store the list on disk, and older engines ignore the parameter.
+// from 8.0 on need it, because they don't store the list on disk. Older engines ignore it.
 //
-// The parameter is left out in three cases. First, a node that isn't a server of the bucket only
-// gets the list when it joins. Until then it may have old active copies, which would record the new
-// collections and so diverge. Second, a server that has missed a change of the collections gets the
-// list later, because another program may have created a collection directly on that engine, and
-// the stored list would drop that collection. Third, no node gets the list while the bucket is
-// held, because the stored list may then lack collections too.
+// The result is empty in three cases:
+//   - The node isn't one of the bucket's servers. It may have old active copies, which would record
+//     the new collections and so diverge. It gets the list when it joins.
+//   - The node has missed a change of the collections. Another program may have created a
+//     collection directly on that engine, and the stored list would drop that collection. The node
+//     gets the list later.
+//   - The manager may not change the bucket, for example because the store may be out of date. The
+//     stored list may then lack collections too.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	name := c.members.OwnName(node)
@@ -300,7 +302,9 @@ func (c *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
 	return false, err
 }
 
-// checkOwner refuses a node that the guard does not allow, before anything is changed there.
+// checkOwner returns an error if [Guard.Pass] doesn't allow the bucket to be created on a node, for
+// example because the node belongs to another cluster. It is called before anything is changed on
+// the node.
 func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	err := c.guard.Pass(ctx, create, bucket, node)
 	taken, ok := errors.AsType[*cluster.NodeTakenError](err)
@@ -314,10 +318,12 @@ func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	return taken
 }
 
-// checkPublisher refuses a bucket that already exists on the node, if the UUID in its map differs
-// from that of the bucket in the store. Such a map was published by the node itself, or by another
-// manager that assigns no identities to engines. A bucket that our own earlier attempt has left
-// behind passes the check, because it has no map.
+// checkPublisher returns an error if a node already has a bucket of this name that isn't ours. The
+// sign is a map on the node whose bucket UUID differs from the one in the store. Such a map was
+// published by the node itself, when it ran without a manager. Or it comes from another manager
+// that doesn't mark the engines as its own, so that [Creator.checkOwner] couldn't detect it.
+//
+// A bucket that our own earlier attempt has left behind passes the check, because it has no map.
 func (c *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
 	uuid := published.UUID
 	if uuid == "" {

@@ -61,9 +61,9 @@ func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucke
 	if err != nil {
 		return err
 	}
-	// Only use the remote agent if the node is in none of the bucket's chains. The agent's demotion
-	// also ends the replications into the node, and a node that was only partly failed over still
-	// needs those replications.
+	// Only let the node's agent set the copies to dead if the node is in none of the bucket's chains.
+	// The agent would also end all replications into the node. If the node's failover has left it in
+	// some chains, it still needs those replications.
 	if _, remote := d.members.AgentOf(node); remote && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteByAgent(ctx, timeout, doc, node, lost)
 	}
@@ -148,8 +148,11 @@ func (d *Demoter) Quiesce(
 	}
 }
 
-// Admit admits clients again after Quiesce, unless they could write to copies that have been
-// replaced, or the engine has restarted.
+// Admit lets clients write to a node again after [Demoter.Quiesce]. The argument block is the
+// result of that call.
+//
+// Traffic stays disabled if the engine has restarted since, or if clients could write to a copy on
+// the node that the map no longer names as the active.
 func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
 	doc, err := d.buckets.Get(ctx, bucket)
 	if err != nil {
@@ -170,8 +173,9 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 	return func(vb uint16) bool { return int(vb) >= len(doc.Map) || !doc.Map[vb].Contains(node) }
 }
 
-// DemoteBeforeAddBack demotes a failed-over member before it is added back, because the janitor
-// only demotes failed-over members.
+// DemoteBeforeAddBack sets a failed-over member's outdated active copies to dead. Call it before
+// adding the member back. The janitor only does this for members that are failed over, so it would
+// no longer do it afterwards.
 func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []store.BucketDoc) error {
 	if !slices.Contains(settings.NamesOf(d.members.FailedOver()), name) {
 		return nil
@@ -185,9 +189,12 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 	return nil
 }
 
-// DemoteFailedOver demotes failed-over members in all buckets. If the argument silent is set, it
-// handles the members that are unresponsive; otherwise it handles the other members. It skips
-// engines that are not running, because an engine admits no clients when it starts.
+// DemoteFailedOver sets the outdated active copies of failed-over members to dead, in all buckets.
+// If the argument silent is true, it only handles the members that are unresponsive. If it is
+// false, it only handles the others.
+//
+// It skips engines that are not running. Their copies are harmless, because an engine refuses
+// clients when it starts.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {
 		nodeHealth := d.health.Node(node)
@@ -202,8 +209,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		// Skip the nodes that the bucket is waiting for, usually because their failover has skipped
-		// this bucket. The janitor and the moves take care of their copies.
+		// Skip the nodes that this bucket still depends on, usually because their failover has skipped
+		// the bucket. The janitor and the moves take care of their copies.
 		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()
