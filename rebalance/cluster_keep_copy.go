@@ -7,11 +7,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// KeepCopy resolves differences between copies that [Cluster.VerifyReplicas] or the background
-// comparison has found. You choose the node whose copies are right, and KeepCopy replaces the other
-// copies of those vbuckets. It starts a rebalance for that, and returns without waiting. The
-// rebalance takes several rounds of moves, and its report lists the bucket once for each round. It
-// does the following:
+// KeepCopy resolves differences between the copies of vbuckets, which [Cluster.VerifyReplicas] or
+// the background comparison has found. You choose the node whose copies are right, and KeepCopy
+// replaces the other copies of those vbuckets. It starts a rebalance for that, and returns without
+// waiting. The rebalance takes several rounds of moves, and its report lists the bucket once for
+// each round. The rebalance does the following:
 //
 //  1. It reads each chosen copy in full, to check that the copy is readable.
 //  2. It makes the chosen copies active.
@@ -21,10 +21,11 @@ import (
 //     one replica, durable writes to these vbuckets fail meanwhile.
 //  5. It builds any replicas that the vbuckets lacked before.
 //
-// Keeping a copy may lose documents: if that copy is unreadable, or if another copy that may be the
-// right one has left the chain. Unless choice.AllowLoss is set, the call or the rebalance then
-// fails with [ErrCopiesInDoubt]. Even with AllowLoss, an unreadable copy is refused if a good copy
-// is in sync. [Status].Deleted says where to find the keys of the documents that were given up.
+// Your choice may lose documents in two cases: if the chosen copy is unreadable, or if another copy
+// that may be the right one is no longer in the vbucket's chain. In those cases the call or the
+// rebalance fails with [ErrCopiesInDoubt], unless choice.AllowLoss is set. Even with AllowLoss, you
+// can't choose an unreadable copy while a good copy is in sync. Afterwards, [Status].Deleted says
+// where to find the keys of the documents that were given up.
 //
 // KeepCopy fails with [ErrNotInSync] if a replica of these vbuckets has not caught up with its
 // active. It also fails if a node has no folder to save its copies to. If all checks pass but

@@ -6,8 +6,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 )
 
-// changeRetrying is [Cluster.change] for a call that is refused while the members are changing. It
-// repeats the call until that change has ended: see [orchestrator.RetryWhileMembersChange].
+// changeRetrying is like [Cluster.change], but retries the call for a limited time if it is refused
+// because a short operation, such as the removal of a node, is in the way: see
+// [orchestrator.RetryWhileMembersChange].
 func (c *Cluster) changeRetrying(ctx context.Context, call func(context.Context) error) error {
 	return c.change(ctx, func(ctx context.Context) error { return orchestrator.RetryWhileMembersChange(ctx, call) })
 }

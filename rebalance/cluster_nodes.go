@@ -155,14 +155,16 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
-// PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because
-// they have changes that their actives lack. Use PromoteKept when a node that was added back has
-// more data than the nodes that replaced it. The former actives are then kept as diverged copies,
+// PromoteKept makes diverged copies of vbuckets active, and returns a description of those copies.
+// A diverged copy has changes that the vbucket's current active lacks, so the janitor keeps it
+// instead of deleting it. Use PromoteKept when a node that was added back has more data than the
+// nodes that replaced it. The former actives then become diverged copies themselves, and are kept,
 // as after [Cluster.Promote].
 //
 // Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many
-// changes each side has. The error is a *[NoKeptCopyError] if there is nothing to promote. Like
-// [Cluster.RemoveNode], PromoteKept fails while another operation is running.
+// changes the diverged copies and the current actives each have. The error is a *[NoKeptCopyError]
+// if there is nothing to promote. Like [Cluster.RemoveNode], PromoteKept fails while another
+// operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
 	return askRetrying(ctx, c, func(ctx context.Context) (Divergence, error) {
 		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
@@ -227,12 +229,13 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.Reset)
 }
 
-// CancelRebuild cancels the pending rebuild of replicas after an automatic failover; the replicas
-// stay missing until the next rebalance. A rebuild that is already running is an ordinary
-// rebalance: stop it with [Run.Stop].
+// CancelRebuild cancels the rebuild of replicas that the manager has scheduled after an automatic
+// failover. The replicas then stay missing until the next rebalance. It doesn't stop a rebuild that
+// has already started. That is an ordinary rebalance, so stop it with [Run.Stop].
 //
-// After CancelRebuild, [Cluster.Reconcile] doesn't rebuild missing replicas either, until another
-// node is failed over. Reconcile still starts a full rebalance once all wanted nodes are up.
+// The cancellation also keeps [Cluster.Reconcile] from rebuilding the missing replicas, until
+// another node is failed over. It doesn't keep Reconcile from starting a full rebalance once all
+// the nodes in its list are up.
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }

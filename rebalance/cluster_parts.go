@@ -155,8 +155,9 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	return c
 }
 
-// formerBuckets returns the buckets of all active members if node was failed over, and nil
-// otherwise. It does not read the store.
+// formerBuckets returns the buckets that a failed-over node may still have, so that the health
+// monitor can read their statistics. It assumes that these are the buckets that the active members
+// have. For a node that isn't failed over, it returns nil. It does not read the store.
 func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	if member, _ := c.members.Member(node); member.Membership == FailedOver {
 		for _, other := range c.members.Active() {
@@ -166,8 +167,9 @@ func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	return buckets
 }
 
-// followSecrets clears the credentials in c.config, and wraps its TLS settings so that
-// [Cluster.Reconfigure] can replace the certificates.
+// followSecrets keeps c.config from holding on to secrets that [Cluster.Reconfigure] may replace.
+// It clears the credentials there. And it replaces the TLS settings there with functions that look
+// up the current certificates each time they are called.
 func (c *Cluster) followSecrets() {
 	c.config.Credentials = kv.Credentials{}
 	if settings.Encrypted(c.config) {
@@ -219,7 +221,8 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	return bucketworker.New(bucketworker.Options{
 		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
 			Connections: c.config.Connections,
-			// A move's own watchdog gives a better error, so it has to fire first.
+			// Give the workers a longer timeout for state changes than the moves have. If a state change
+			// hangs, the move's watchdog then fires first, and its error is the more helpful one.
 			Limits: workercmd.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,
@@ -229,8 +232,8 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	})
 }
 
-// newRemote returns the connections to the nodes' own agents. They use the same limits as the
-// worker pool local.
+// newRemote returns the connections to the agents that run on the nodes' machines. The agents are
+// given the same timeouts as the argument local, the pool of bucket workers in this process.
 func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) *remote.Agents {
 	var until func() time.Time
 	if leased, ok := c.store.(store.Leased); ok {

@@ -10,8 +10,8 @@ import (
 )
 
 // Reconciliation is the result of [Cluster.Reconcile]. [cluster.Reconciliation.Converged] is set
-// once the cluster is as wanted. Until then, [cluster.Reconciliation.Waiting] or
-// [cluster.Reconciliation.Loss] says what is in the way.
+// once the cluster has reached the state that the caller asked for. Until then,
+// [cluster.Reconciliation.Waiting] or [cluster.Reconciliation.Loss] says what is in the way.
 //
 // The definition is [cluster.Reconciliation].
 type Reconciliation = cluster.Reconciliation

@@ -53,12 +53,16 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 	return c.do(ctx, func(ctx context.Context) error { return c.control.SetThrottle(ctx, throttle) })
 }
 
-// Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes
-// are only asked to count their documents; if one does not answer, the estimates are incomplete.
-// Plan doesn't repair a bucket first, but starts from its current map. If a later repair changes
-// that map, the plan no longer fits, and is refused. Plan fails with [ErrRebalanceRunning] or a
-// similar error while another operation is running, and with a *[NoActive] for a vbucket that
-// cannot be moved.
+// Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. It
+// only contacts the nodes to count their documents; if a node does not answer, the plan's estimates
+// are incomplete.
+//
+// A real rebalance repairs each bucket first, but Plan starts from the bucket's current map. If you
+// pass the plan to Rebalance and a repair has changed that map, the plan no longer fits, and is
+// refused.
+//
+// Plan fails with [ErrRebalanceRunning] or a similar error while another operation is running, and
+// with a *[NoActive] for a vbucket that cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
 	return askRetrying(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
 }
@@ -68,9 +72,10 @@ func (c *Cluster) PendingRetry(ctx context.Context) (*PendingRetry, error) {
 	return ask(ctx, c, c.control.PendingRetry)
 }
 
-// CancelRetry cancels the retry of a failed rebalance. A retry that is already running continues,
-// but is not retried again. Starting another rebalance or a failover has the same effect. It is not
-// an error if there is nothing to cancel.
+// CancelRetry cancels the automatic retry of a failed rebalance. If the retry is already running,
+// it continues, but won't be retried if it fails. It is not an error if there is nothing to cancel.
+//
+// Starting another rebalance or a failover also cancels the retry.
 func (c *Cluster) CancelRetry(ctx context.Context) error {
 	return c.do(ctx, c.control.CancelRetry)
 }
@@ -86,11 +91,13 @@ func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 // For one that has ended, use [Cluster.Run].
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
-// Run returns the handle on the current rebalance, or on a recent one that ran since the cluster
-// was opened. It returns nil for any other ID, even if a report with that ID still exists. Given
-// the ID of an interrupted rebalance that has been restarted, it returns the new run. To get the
-// current rebalance without an ID, use [Cluster.CurrentRun]. For rebalances of earlier managers,
-// use [Cluster.Report].
+// Run returns the handle on the rebalance with the given ID. That must be the current rebalance, or
+// a recent one that ran since the cluster was opened. For any other ID, Run returns nil, even if
+// the rebalance's report still exists. If the ID belongs to an interrupted rebalance that has been
+// restarted, Run returns the handle on the new run.
+//
+// To get the current rebalance without knowing its ID, use [Cluster.CurrentRun]. For rebalances
+// that earlier managers ran, use [Cluster.Report].
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
 // Reports returns the reports of the last five rebalances at most, newest first, including those
@@ -167,7 +174,8 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 	if err := c.maintenance.Save(ctx, next); err != nil {
 		return err
 	}
-	// The window is stored, so the orchestrator has to learn of it even if the caller has given up.
+	// The new maintenance window has been saved, so the orchestrator must be told about it even if
+	// the caller's context has ended meanwhile.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.limits.Query)
 	defer cancel()
 	return c.control.MaintenanceChanged(ctx)
@@ -188,9 +196,9 @@ func (r *Run) Started() time.Time { return r.start().Started() }
 // ID identifies the rebalance in its report and in every line of its log.
 func (r *Run) ID() string { return r.start().ID() }
 
-// Warning has a line for each bucket that the run will leave with too few copies, and says which
-// writes will then fail, as [Plan].Warning does. It is usually empty. [Cluster.Rebalance] and
-// [Cluster.GracefulFailover] set it for the runs that they start.
+// Warning returns a line for each bucket that the rebalance will leave with too few copies, like
+// [Plan].Warning. The line says which writes will then fail. The result is usually empty. Warnings
+// are set for the runs that [Cluster.Rebalance] and [Cluster.GracefulFailover] start.
 func (r *Run) Warning() string { return r.start().Warning() }
 
 // Progress yields the progress each time it changes, until the rebalance ends. A slow consumer

@@ -15,7 +15,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file makes sure that a standby manager can take over when it is needed.
+// This file contains the leader's part in making sure that a standby manager can take over. The
+// leader keeps track of the standbys, gives up its lease when it can't do its work, and refuses
+// buckets that a standby's release couldn't handle.
 
 // watchOwnWork runs a watchdog that stops this manager and releases its lease if it can't do its
 // work as the leader.
@@ -43,7 +45,8 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	c.log.With("part", "store").Error("stepping_down", "err", why)
 	c.root.Exit(why)
 	timing.Sleep(ctx, nodes.StepDownTimeout) // ctx ends as soon as all processes have stopped
-	// An open store would keep renewing the lease, and then nobody would lead.
+	// Close the store to release the leader's lease. An open store would keep renewing the lease, so
+	// no standby could take over, although this manager has stopped working.
 	if err := shared.Close(); err != nil {
 		c.log.With("part", "store").Warn("store_not_closed", "err", err)
 	}
@@ -108,8 +111,9 @@ func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	return standbys, err
 }
 
-// checkStandbys refuses a new bucket if creating it would leave a standby with an older release
-// unable to open the store.
+// checkStandbys refuses to create a bucket whose kind or storage backend is unknown to a standby
+// manager that runs an older release. Once such a bucket is in the store, that standby could no
+// longer open the store, and so could not take over.
 func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
 	needs := settings.Backend(bucket)
 	if settings.Merge(bucket, bucket).Kind == Ephemeral {

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// longestAddBack is half of the manager's timeout for the whole add-back request.
+// longestAddBack is the largest --timeout that the add-back command accepts. It is half of the time
+// that the manager allows for the whole request.
 const longestAddBack = client.Longest / 2
 
 // addBackCommand adds back a node that was failed over.

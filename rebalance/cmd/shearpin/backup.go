@@ -98,8 +98,9 @@ type transferFlags struct {
 	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
 }
 
-// minRate is the lowest rate limit. Below it, a node could disconnect a reader that is pausing
-// after a large document.
+// minRate is the lowest value of --rate, in bytes per second. To keep to the rate, a transfer
+// pauses after each document. At a lower rate, the pause after a large document could be so long
+// that the node closes the connection.
 const minRate = 256 << 10
 
 func (f *transferFlags) check(bucket string) error {
@@ -109,8 +110,9 @@ func (f *transferFlags) check(bucket string) error {
 	return f.accessFlags.check(bucket, f.Timeout)
 }
 
-// firstMapTimeout is how long the nodes may take to send the bucket's map. It makes a mistyped
-// address fail before the command's full timeout.
+// firstMapTimeout is how long a command waits for the nodes to send the bucket's vbucket map. With
+// this limit, a mistyped node address causes an error early, instead of only when the command's
+// overall timeout expires.
 const firstMapTimeout = 30 * time.Second
 
 // transfer runs work on a bucket, and returns the exit status. The first signal cancels the work.

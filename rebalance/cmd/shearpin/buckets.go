@@ -205,8 +205,8 @@ func (c *bucketsEditCommand) run(s streams) int {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
-			// Turn off the client's warning about the store's format, or it would be printed twice:
-			// the answer's list of limits includes it too.
+			// Turn off the API client's warnings. If the edit affects the store's format, the warning
+			// about that is also in change.Limits, which is printed below, so it would appear twice.
 			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
 			return err
 		})
@@ -337,7 +337,8 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		"and so do the other settings if all engines had restarted; check them")
 }
 
-// standalone adopts the bucket into the store of --config.
+// standalone adopts the bucket without a running manager. It opens the store that the file in
+// --config names, and does the work in this process.
 func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	file, err := config.Load(c.path())
 	if err != nil {
@@ -353,8 +354,9 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
-	// The bucket's map may name nodes that the store doesn't know yet. So open the cluster with the
-	// nodes from the configuration file, even if the store is in etcd.
+	// If the store is in etcd, serve.Open normally ignores the nodes in the configuration file once
+	// the store has been initialised. Use them anyway, because the bucket's map may name nodes that
+	// the store doesn't know yet.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
 	if err != nil {
 		return err

@@ -99,12 +99,13 @@ type commandLine struct {
 
 	Version kong.VersionFlag `help:"Print the version, commit and commit date, and exit."`
 
-	// chosen is the selected command, as far as the line could be parsed, and name is its full
-	// name, such as "nodes add". Both may be empty.
+	// The field chosen is the command that the line selects, and name is that command's full name,
+	// such as "nodes add". If the line has a syntax error, they reflect the part that could be
+	// parsed, and may be unset.
 	chosen command
 	name   string
-	// The field typed lists the flags that were given on the command line, and the field empty
-	// lists those among them whose value is empty.
+	// The field typed lists the flags that appear on the command line. The field empty lists those of
+	// them that were given an empty value, as in --group "".
 	typed, empty []string
 	// swallowed is an error if a flag has taken another flag as its value.
 	swallowed error
@@ -172,8 +173,9 @@ func (c *commandLine) run(s streams) int {
 	e := effectOf(c.chosen)
 	if e == serves || e == handsOver {
 		// These commands must not fail just because their output can't be written. A service should
-		// keep running without its log. And after a handover, the node is already out of its
-		// buckets, so the exit status must still let the reboot go ahead.
+		// keep running without its log. And a command that has handed this machine's vbuckets over to
+		// other nodes must exit with success, because its exit status is what allows the machine to
+		// reboot.
 		outliveReaders()
 		return c.chosen.run(s.unchecked())
 	}

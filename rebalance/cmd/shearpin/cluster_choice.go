@@ -39,8 +39,10 @@ const (
 type clusterChoice struct {
 	// control is a socket's path or a URL.
 	control string
-	// file is a manager's configuration. If that file lies in a cluster folder that init wrote, it
-	// is meant for another machine, and the field folder is set too.
+	// The field file is the path of a manager's configuration. The field folder is only set if that
+	// file is inside a cluster folder written by init, and is then the path of that folder. Such a
+	// file is a copy of another machine's configuration, so its local paths and addresses don't apply
+	// here.
 	file, folder string
 }
 
@@ -87,13 +89,13 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 	return status.Cluster, err
 }
 
-// needingFiles is implemented by commands that take their cluster from a configuration file or a
-// cluster folder.
+// needingFiles is implemented by commands that find their cluster through a configuration file or a
+// cluster folder, and not through the variable SHEARPIN_CONTROL.
 type needingFiles interface {
-	// files returns two results. The first is the value that --config would need in order to select
-	// the files that the command uses. The second lists the flags with which the user can choose
-	// the command's cluster. If that list is nil, the command takes its cluster from
-	// SHEARPIN_CONTROL, as other commands do.
+	// files says how the command finds its cluster. The result config is the path of the
+	// configuration file or cluster folder that the command uses, in the form that --config accepts.
+	// The result choosing lists the flags with which the user can select another cluster. If choosing
+	// is nil, the command needs no files this time, and follows SHEARPIN_CONTROL like other commands.
 	files() (config string, choosing []string)
 }
 
@@ -173,8 +175,9 @@ func (at clusterChoice) hasControl(where string) bool {
 		return false
 	}
 	url := strings.TrimSuffix(where, "/")
-	// A file in a cluster folder describes another machine, so its socket path and local listen
-	// address prove nothing. On this machine, they may belong to a different cluster.
+	// A file in a cluster folder is the configuration of another machine. On this machine, the same
+	// socket path or local listen address may belong to a different cluster, so a match would prove
+	// nothing. Only compare the URLs under which the managers are reached from other machines.
 	if at.folder != "" {
 		return slices.Contains(remoteManagers(c), url)
 	}
@@ -204,7 +207,7 @@ func (n clusterName) String() string {
 	return fmt.Sprintf("the cluster %q (%s)", n.Name, printable.Line(n.Source))
 }
 
-// naming is a command that can say which cluster it works on.
+// naming is implemented by commands that can report the name of the cluster that they work on.
 type naming interface {
 	clusterName(ctx context.Context) clusterName
 }

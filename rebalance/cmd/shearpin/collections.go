@@ -49,8 +49,9 @@ func (a *collectionArgs) describe() string {
 	return "the scope " + a.Name + " in " + a.Bucket
 }
 
-// collectionOutcome is the result of a command on a scope or collection. It is empty if the command
-// had nothing to change. Even then, an earlier change may still be pending.
+// collectionOutcome is the result of a command that creates, edits or deletes a scope or
+// collection. The pointer is nil if the command had nothing to change. That doesn't prove that all
+// nodes are up to date, because an earlier command's change may not have reached them yet.
 type collectionOutcome struct{ *cluster.CollectionChange }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {
@@ -106,7 +107,10 @@ func (c *collectionsCreateCommand) run(s streams) int {
 	}, c.announce("created"))
 }
 
-// compare returns nil if the scope or collection exists as the command line describes it.
+// compare is called when the manager has refused to create the scope or collection, with that error
+// as refusal. It returns nil if the scope or collection already exists with the settings given on
+// the command line. If it exists with other settings, the error lists the differences. If it
+// doesn't exist, compare returns refusal.
 func (c *collectionsCreateCommand) compare(ctx context.Context, api *client.Client, refusal error) error {
 	scopes, err := api.Collections(ctx, c.Bucket)
 	for _, scope := range scopes {

@@ -85,7 +85,8 @@ type partialLine struct {
 	arguments int
 	open      *kong.Flag
 	values    map[string]string
-	// help means that the line began with "help", and only commands can follow.
+	// The field help is true if the line begins with the word "help". Only names of commands can
+	// follow that word.
 	help bool
 }
 

@@ -2,27 +2,34 @@ package main
 
 import "slices"
 
-// effect says what a command line does. It decides whether flags may be empty, what happens if the
-// output can't be written, and what happens if SHEARPIN_CONTROL may refer to a different cluster
-// than the command's files.
+// effect classifies a command line by what it does to the cluster. The class determines which
+// safety checks apply:
+//
+//   - whether flags with empty values are refused;
+//   - what happens if the command's output can't be written;
+//   - what happens if the command takes its cluster from files, and the variable SHEARPIN_CONTROL
+//     may name a different cluster.
 type effect int
 
 const (
 	// changes is the effect of a command that alters a cluster or its machines. It is the default,
 	// so that a newly added command gets all the safety checks.
 	changes effect = iota
-	// destroys is a change that may delete or overwrite documents.
+	// destroys is the effect of a command that changes the cluster, and may delete or overwrite
+	// documents.
 	destroys
-	// handsOver is the effect of a command that asks whether this machine's engine may stop. The
-	// command's exit status decides whether the machine reboots.
+	// handsOver is the effect of a command that asks the manager whether this machine's engine may
+	// stop, which may move the node's active vbuckets to other nodes. The caller uses the command's
+	// exit status to decide whether to reboot the machine.
 	handsOver
-	// saves writes files on this machine, and at most reads the cluster.
+	// saves is the effect of a command that writes files on this machine. It may read from the
+	// cluster, but doesn't change it.
 	saves
-	// rehearses shows what a change would do.
+	// rehearses is the effect of a dry run, which only shows what a change would do.
 	rehearses
 	// reads changes nothing.
 	reads
-	// serves runs until it is stopped.
+	// serves is the effect of a command that runs as a service until it is stopped.
 	serves
 )
 

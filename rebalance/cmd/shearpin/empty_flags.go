@@ -8,8 +8,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// mayBeEmpty has the flags whose empty value means "none", by command. --reason may always be
-// empty.
+// mayBeEmpty maps a command's name to those of its flags that may be given an empty value, which
+// means "none". The flag --reason isn't listed, because it may be empty in every command.
 var mayBeEmpty = map[string][]string{
 	"nodes add":  {"--agent", "--external"},
 	"nodes edit": {"--agent", "--external", "--group"},

@@ -51,8 +51,9 @@ func (c *engineCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
 
-// installedAgentFile is the path of the agent's configuration on an installed machine. Falling back
-// on this path lets a patching tool ask for a handover from any working directory.
+// installedAgentFile is the path of the agent's configuration on a machine with the package
+// installed. It is the fallback if the working directory has no agent.yaml. That lets a tool that
+// patches and reboots machines ask for the node's handover from any working directory.
 const installedAgentFile = "/etc/shearpin/agent.yaml"
 
 func isMissing(path string) bool {
@@ -113,9 +114,10 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// call decides which [handover.Kind] of handover to ask for. That depends on whether the engine is
-// going to stop whatever the answer, as it is when systemd calls this command from ExecStop. The
-// flag --certain says so explicitly; without it, call goes by the environment.
+// call decides which [handover.Kind] of handover to ask the manager for. The main question is
+// whether the engine is going to stop even if the manager refuses, as it is when systemd runs this
+// command from ExecStop. The flag --certain answers that question explicitly. Without the flag,
+// this method infers the answer from the environment variables that systemd and Kubernetes set.
 func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
 	switch {
@@ -127,9 +129,12 @@ func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	return handover.Call{Kind: handover.Permission}
 }
 
-// These timeouts apply if the user has asked for no limit. If the engine is going to stop whatever
-// the answer, the handover may wait until shortly before its deadline. That deadline must therefore
-// come before the unit's TimeoutStopSec, after which systemd kills the engine.
+// These are the timeouts for a handover if the user has asked for no limit.
+//
+// longestHandover applies if the engine only stops with the manager's permission.
+// longestCertainStop applies if the engine may stop whatever the manager answers. Such a handover
+// may keep waiting until shortly before its timeout. So that timeout must be shorter than the
+// systemd unit's TimeoutStopSec, after which systemd kills the engine.
 const (
 	longestHandover    = time.Hour
 	longestCertainStop = 9 * time.Minute
@@ -209,14 +214,15 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	return status, nil
 }
 
-// become replaces this process with the daemon, unless it has already been told to stop.
+// become replaces this process with the daemon. If this process has already received a signal to
+// stop, become returns nil instead, without starting the daemon.
 func become(engine *daemon.Config, s streams) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	// A signal that this process has already caught would never reach the daemon, and systemd would
-	// wait until its stop timeout for the daemon to exit.
+	// Stop catching signals, and don't start the daemon if one has already been caught. The daemon
+	// would never see that signal, so it would keep running until systemd's stop timeout expired.
 	signal.Stop(s.signals)
 	if len(s.signals) > 0 {
 		return nil

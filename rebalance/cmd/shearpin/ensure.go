@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// The flags that make commands safe to repeat. The command sends its request regardless, and only
-// applies the flag if the manager refuses. Checking beforehand would race with another command that
-// creates or deletes the same object.
+// These types hold the flags --if-not-exists and --if-exists, which make commands safe to repeat. A
+// command with such a flag sends its request as usual. Only if the manager refuses does the flag
+// come into play, and decide whether the refusal counts as success. Checking for the object
+// beforehand would race with another command that creates or deletes it.
 type (
 	creation struct {
 		IfNotExists bool `help:"Succeed if it already exists with the settings that you give. If it has others, fail and name them."`
@@ -36,9 +37,12 @@ func (d deletion) isGone(err error) bool {
 	return d.IfExists && ok && p.Field != "path" && (p.Code == client.CodeNotFound || p.Code == client.CodeUnknownNode)
 }
 
-// isAbsent is like [deletion.isGone], but also handles a manager that was too busy to look for the
-// object. In that case it looks the object up with the function exists. If the lookup fails too,
-// isAbsent returns false.
+// isAbsent reports whether --if-exists is set and the object to delete doesn't exist, given the
+// manager's refusal to delete it.
+//
+// Usually the refusal itself says so: see [deletion.isGone]. But a manager that is busy with
+// another operation refuses without looking for the object. In that case isAbsent calls the
+// function exists to find out, and returns false if that call fails.
 func (d deletion) isAbsent(refusal error, exists func() (bool, error)) bool {
 	if !d.IfExists || !slices.ContainsFunc(busyCodes, func(code string) bool { return hasCode(refusal, code) }) {
 		return d.isGone(refusal)

@@ -106,8 +106,9 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 	return o, err
 }
 
-// membersTimeout is the timeout for asking the manager for its nodes. It is short, because the
-// configured nodes are nearly always enough.
+// membersTimeout is the timeout for asking the manager for the cluster's current nodes. It is
+// short, because without an answer the command uses the nodes in the configuration file, which are
+// nearly always enough to reach the cluster.
 const membersTimeout = time.Second
 
 // manager returns managerFlags for reaching the manager of f's configuration file.
@@ -168,8 +169,9 @@ type documentJSON struct {
 	Bytes []byte  `json:"value_base64,omitempty"`
 }
 
-// findBucket fails if the nodes report that the bucket doesn't exist. The client would wait for the
-// bucket to be created, but on a command line a mistyped name is more likely.
+// findBucket fails if the nodes report that the bucket doesn't exist. Without this check, the KV
+// client would wait for the bucket to be created. That is unhelpful on a command line, where the
+// name is more likely to be mistyped.
 func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -311,9 +313,9 @@ func (c *setCommand) run(s streams) int {
 	})
 }
 
-// value returns the document's value: the argument, or else all of standard input. Empty input more
-// likely means that an earlier command in the pipeline has failed than that the user wants an empty
-// document.
+// value returns the document's value: the command-line argument, or else all of standard input. It
+// rejects empty standard input, because that usually means that an earlier command in the pipeline
+// has failed, not that the user wants an empty document.
 func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 	if c.Value != nil {
 		return []byte(*c.Value), nil

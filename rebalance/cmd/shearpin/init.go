@@ -42,7 +42,7 @@ type initCommand struct {
 //go:embed init.yaml
 var initTemplate string
 
-// defaultBucket is the default of --bucket.
+// defaultBucket is the name of the first bucket if init isn't given --bucket.
 const defaultBucket = "default"
 
 // tokenFile must match init.yaml.

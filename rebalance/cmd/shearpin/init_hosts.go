@@ -31,8 +31,8 @@ type legacyFlags struct {
 	ReplaceSecrets bool     `hidden:"" help:"See machines replace-secrets."`
 }
 
-// script converts f to flags for the "machines" command, with --script set, because init always
-// prints its plan.
+// script converts init's flags to the equivalent flags of the "machines" command. It sets --script,
+// because init always prints its plan as a script instead of running it.
 func (f *hostFlags) script() planFlags {
 	return planFlags{folderFlags: folderFlags{Folder: cmp.Or(f.Folder, defaultFolder), SSHUser: f.SSHUser}, Script: true}
 }
@@ -80,8 +80,9 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 	hosts := c.change.hosts
 	renew := c.change.renew
 	known, err := layout.Read(dir)
-	// The request only makes sense for an existing cluster, but the folder describes none. Check
-	// whether that is because its private folder has been moved away.
+	// Renewing certificates, retiring hosts or naming no hosts only makes sense for an existing
+	// cluster, but the folder has no cluster.json. If that is because the private folder has been
+	// moved away, report that as the error.
 	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) {
 		err = new(layout.Cluster).CheckIntact(dir)
 	}

@@ -6,12 +6,13 @@
 //	go build -o /tmp/etcd .
 //	/tmp/etcd --listen-client-urls http://127.0.0.1:2379 --data-dir /tmp/etcd.data
 //
-// Once clients are served, it prints their URL, which belongs in the configuration of each manager:
+// Once it is ready, it prints the URL for clients. Put that URL in each manager's configuration:
 //
 //	etcd: {endpoints: ["http://127.0.0.1:2379"], prefix: /shearpin/trial}
 //
-// The flags are a few of etcd's own, but ports that are not given come from the system. Each of
-// three members has --name, its own addresses, and the same
+// It accepts a few of etcd's own flags. Unlike etcd, it lets the operating system choose any port
+// that is not given. To run three members, give each its own --name and addresses, and give all of
+// them the same list of members:
 //
 //	--initial-cluster e0=http://127.0.0.1:2380,e1=http://127.0.0.1:2381,e2=http://127.0.0.1:2382
 //
@@ -110,8 +111,8 @@ func parse(args []string) (*embed.Config, error) {
 	}
 	config.EnableGRPCGateway = false
 	config.AutoCompactionRetention = "10m"
-	// The program prints its own fatal error. The server would also log an error for each socket
-	// that it closes.
+	// Silence the server's log, which would otherwise have an error for each socket that the server
+	// closes. Fatal errors aren't lost, because this program prints them itself.
 	config.LogLevel, config.LogOutputs = "panic", []string{embed.StdErrLogOutput}
 	return config, nil
 }

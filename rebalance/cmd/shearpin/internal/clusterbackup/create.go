@@ -85,8 +85,9 @@ func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) 
 
 var errDeleted = errors.New("the bucket was deleted during the backup")
 
-// watchInterval is how often a backup asks the manager whether its bucket still exists. The nodes
-// can't confirm a deletion, because a restarted engine also lacks the bucket.
+// watchInterval is how often a running backup asks the manager whether the bucket has been deleted.
+// The backup can't tell that from the nodes: an engine that lacks the bucket may just have been
+// restarted.
 const watchInterval = 2 * time.Second
 
 // create backs up a bucket. The argument s holds the settings that were fetched from the manager,
@@ -214,8 +215,8 @@ func settingsIn(status client.Status) *settings {
 	return s
 }
 
-// usersIn extracts the accounts from a backup of the store, which also proves that the backup can
-// be restored.
+// usersIn extracts the user accounts from a backup of the manager's store. It does so by restoring
+// the backup into memory, so success also proves that the backup can be restored.
 func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err error) {
 	restored := store.NewMemory()
 	defer func() { _ = restored.Close() }() // it is in memory
@@ -251,13 +252,16 @@ func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	return err
 }
 
-// bucketsOnNodes lists the buckets by asking the nodes instead of the manager. A restarted engine
-// reports no buckets, so it is an error if a bucket from the last backup is missing.
+// bucketsOnNodes lists the buckets by asking the nodes, for use when the manager doesn't answer.
+// The list may be incomplete, because an engine that has just restarted reports no buckets. So
+// bucketsOnNodes also returns an error if the list lacks a bucket that the cluster had at its last
+// backup.
 func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	names, err = backup.Buckets(ctx, j.Access)
-	// Ignore unreadable settings. Without a manager, the backup ends with an error anyway.
+	// Ignore errors from reading the settings that earlier backups saved. This function is only
+	// called if the manager hasn't answered, and then the backup reports an error anyway.
 	all, _ := loadSettings(j.Folder)
 	return slices.Sorted(slices.Values(lists.Union(names))), errors.Join(err, missingBuckets(all, names, "none of the reachable nodes has"))
 }

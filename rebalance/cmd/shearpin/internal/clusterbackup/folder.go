@@ -10,10 +10,13 @@
 // Each cluster has a directory of its own, so that the first backup of a new, empty cluster can't
 // replace the users of the lost one.
 //
-// A restore checks the quotas before it writes any document. An empty bucket gets the saved
-// settings, even the number of vbuckets, but keeps a higher quota. Replicas are reduced if there
-// are too few nodes. If a bucket fails, the others are still restored, and a repeat skips them
-// unless they are empty.
+// A restore checks that the buckets' quotas are large enough before it writes any document. If the
+// new cluster already has an empty bucket of the same name, that bucket gets the saved settings,
+// even the number of vbuckets. It only keeps its own quota if that is higher than the saved one. A
+// bucket gets fewer replicas than it had if the new cluster has too few nodes.
+//
+// If one bucket fails, the others are still restored. Repeating the restore then skips the buckets
+// that succeeded, unless they are empty.
 package clusterbackup
 
 import (
@@ -81,11 +84,13 @@ func subdirectories(dir string) (names []string, err error) {
 	return names, err
 }
 
-// isHidden reports whether a directory may belong to the file system, as .snapshot does.
+// isHidden reports whether a directory's name begins with a dot. Such a directory may have been
+// created by the file system rather than by a backup, as .snapshot is.
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") }
 
-// bucketNames lists the buckets that have a directory in a folder. A bucket's name may begin with a
-// dot too, so a hidden directory counts if it has a backup of that bucket.
+// bucketNames lists the buckets that have a directory in the backup folder. It normally ignores
+// directories whose names begin with a dot. But a bucket's name may begin with a dot too, so such a
+// directory is listed if it contains a backup of a bucket with that name.
 func bucketNames(ctx context.Context, folder string) ([]string, error) {
 	names, err := subdirectories(filepath.Join(folder, bucketsDir))
 	return slices.DeleteFunc(names, func(name string) bool {
@@ -201,8 +206,8 @@ type Bucket[T any] struct {
 // Result describes a backup or a restore.
 type Result[T any] struct {
 	Buckets []Bucket[T] `json:"buckets"`
-	// Settings is when the users and settings were saved; zero if they were not saved, or not
-	// restored.
+	// Settings is the time at which the backup saved the cluster's users and settings. It is zero if
+	// this backup didn't save them, or if this restore didn't restore them.
 	Settings time.Time `json:"settings,omitzero"`
 	// Config is the manager's saved configuration. A restore doesn't apply it; that is left to the
 	// operator.

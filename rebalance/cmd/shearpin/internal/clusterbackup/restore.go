@@ -19,13 +19,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Restore restores a backup into a cluster that has no documents, or only those of an unfinished
-// restore from the same source cluster. The argument from is the name or UUID of the source
-// cluster; it may be empty if the folder contains only one cluster. A bucket that fails doesn't
-// stop the others. The users are restored last, so that applications can't log in while documents
-// are still being written. Once the users are restored, another call only restores failed and empty
-// buckets: restoring the rest again would undo the applications' deletions and any new passwords. A
-// dry run changes nothing.
+// Restore restores a backup into a cluster. The cluster must have no documents, except those from
+// an unfinished restore of the same source cluster. The argument from is the name or UUID of the
+// source cluster; it may be empty if the folder has backups of only one cluster. A dry run changes
+// nothing.
+//
+// If one bucket fails, the others are still restored. The users are restored last, so that
+// applications can't log in while documents are still being written.
+//
+// An unfinished restore can be repeated. If the earlier attempt has restored the users,
+// applications may have been working since. So the repeat only restores the buckets that failed or
+// are empty. Restoring the other buckets or the users again would bring back deleted documents and
+// old passwords.
 func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
@@ -114,7 +119,7 @@ func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err e
 		return err
 	}
 	err = j.Manager.SetRestoring(ctx, mark)
-	// a manager of release 0.6 refuses the field
+	// A manager of release 0.6 refuses the field Folder, so try again without it.
 	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest {
 		mark.Folder = ""
 		return j.Manager.SetRestoring(ctx, mark)
@@ -126,9 +131,10 @@ func (j *Job) source(b plannedBucket) backup.Source {
 	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
 }
 
-// checkRoom measures the backups, and fails if a bucket's quota is too low for the documents in its
-// backup. If that bucket doesn't exist yet, checkRoom creates it, so that the operator can raise
-// its quota. A dry run creates nothing.
+// checkRoom measures each bucket's backup, and fails if the bucket's quota is too low for the
+// documents in it. If a bucket with too low a quota doesn't exist yet, checkRoom creates it, empty,
+// before failing. The operator can then raise its quota and repeat the restore. A dry run creates
+// nothing.
 func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]
@@ -208,9 +214,9 @@ type plannedBucket struct {
 	number   int
 	missing  error
 	contents backup.Contents
-	// existing is the cluster's bucket of this name, if any. replaces means that the existing
-	// bucket is empty, and must be deleted because its settings can't be edited to match the
-	// backup.
+	// The field existing is the bucket of this name that the cluster already has, or nil. If replaces
+	// is true, that bucket must be deleted and created again, because its settings can't be edited to
+	// match the backup. Only an empty bucket is ever replaced.
 	existing *cluster.BucketStatus
 	replaces bool
 	// edits holds the saved settings that still have to be applied to the existing bucket.
@@ -232,8 +238,9 @@ func (b *plannedBucket) vbuckets() int { return max(b.config().VBuckets, 1) }
 
 func (b *plannedBucket) quota() int64 { return b.config().QuotaBytes }
 
-// plan finds the backup of each bucket. That includes buckets that are missing from the saved
-// settings, because they were backed up later without a manager.
+// plan chooses the backup to restore for each bucket that the saved settings s list. It also
+// includes buckets that have a backup but aren't in s. That happens if a bucket was created after s
+// was saved, and was then backed up while no manager answered.
 func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []plannedBucket, err error) {
 	for _, b := range s.Buckets {
 		buckets = append(buckets, plannedBucket{bucket: b})
@@ -317,9 +324,9 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			default:
 				fixed = append(fixed, s.Name)
 			}
-			// Warn if the backup has no value for this setting. That normally means the default,
-			// but releases before 0.8 didn't save these settings at all, so the old bucket may have
-			// had another value.
+			// Warn if the setting changes only because the backup has no value for it. A missing value
+			// normally means that the original bucket had the default. But releases before 0.8 didn't
+			// save these settings at all, so the original bucket may have had another value.
 			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
 				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}
@@ -355,9 +362,12 @@ func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 	return err
 }
 
-// restoreSettings applies only those saved settings that differ from the current ones, because a
-// setting made by a command overrides the configuration file. loginsWork means that the manager has
-// stored the users, even if another step has failed.
+// restoreSettings restores the throttle, the automatic failover settings and the users. It leaves
+// the first two alone if they already equal the saved ones, because once they have been set through
+// the API, they override the manager's configuration file.
+//
+// The result loginsWork is true if the manager has stored the users. It can be true even if there
+// is an error.
 func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool, err error) {
 	note := func(what string, failed error) {
 		if failed != nil {

@@ -42,8 +42,9 @@ func (b *plannedBucket) copiesOn(status cluster.Status) map[string]int {
 	return copies
 }
 
-// neededQuota returns 0 if the planned quota is enough for every node. Otherwise it returns a
-// sufficient quota, with some headroom.
+// neededQuota checks whether the quota that the bucket is going to have is enough for the restored
+// documents on every node. If so, it returns 0. Otherwise it returns a quota that would be enough,
+// with some headroom.
 func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
 		return 0
@@ -64,7 +65,8 @@ func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	return needed
 }
 
-// partOf returns the share of a bucket's total size, bytes, that the given number of vbuckets hold.
+// partOf estimates how much of a bucket's data the given number of vbuckets hold. The argument
+// bytes is the size of the whole bucket's data.
 func (b *plannedBucket) partOf(bytes int64, vbuckets int) int64 {
 	return int64(float64(bytes) * float64(vbuckets) / float64(b.vbuckets()))
 }

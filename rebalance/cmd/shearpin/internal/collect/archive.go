@@ -20,7 +20,8 @@ type Part struct {
 	Write func(ctx context.Context, w io.Writer) error
 }
 
-// partSize is the largest size of a part in bytes, uncompressed. Tests make it smaller.
+// partSize limits the uncompressed size, in bytes, of each file in the archive. It is a variable so
+// that tests can lower it.
 var partSize = 32 << 20
 
 const (
@@ -81,7 +82,8 @@ func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide 
 	return missing, errors.Join(add("summary.txt", []byte(summary)), archive.Close())
 }
 
-// buffer holds a part while it is being written. If its writer hangs, the partial content is used.
+// buffer collects the content of one [Part] of the archive while the part's Write function runs. If
+// that function hangs, the archive gets whatever it has written so far.
 type buffer struct {
 	done   chan error
 	ctx    context.Context

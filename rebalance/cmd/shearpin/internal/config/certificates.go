@@ -47,11 +47,12 @@ func (a *Agent) Expiries() []cluster.CertificateExpiry {
 	return all
 }
 
-// sectionExpiries returns the expiries of a section that has the keys ca and certificate.
+// sectionExpiries returns the expiry times for a section of the configuration, such as tls: one for
+// the section's CA file, and one for its certificate.
 //
-// A file of CAs only counts as expired once all of its CAs have, because a CA that has been
-// replaced may stay in the file. If an older CA is still in use, its expiry is reported through the
-// certificate chains that depend on it.
+// For a file with several CAs, it reports the one that expires last, because a CA that has been
+// replaced may stay in the file. If an older CA is still in use, its expiry shows up in the expiry
+// of the certificates that it has issued.
 func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster.CertificateExpiry) {
 	trusted := c.certificates(caFile)
 	if len(trusted) > 0 {
@@ -60,8 +61,9 @@ func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster
 	return append(all, c.chainExpiry(section+".certificate", ownFile, trusted)...)
 }
 
-// knownCAs returns the CAs of tls and peer_tls. They serve as a substitute for the CAs that
-// browsers, SDKs and Prometheus trust, because the configuration doesn't name those CAs.
+// knownCAs returns the CAs that the sections tls and peer_tls name. They are used to build the
+// chains of the certificates that are presented to browsers, SDKs and Prometheus. Those clients may
+// trust other CAs, but the configuration doesn't say which, so these are the best guess.
 func (c *Config) knownCAs() (all []*x509.Certificate) {
 	if c.TLS != nil {
 		all = c.certificates(c.TLS.CA)
@@ -72,7 +74,9 @@ func (c *Config) knownCAs() (all []*x509.Certificate) {
 	return all
 }
 
-// chainExpiry returns the expiry of the chain in a file, or nothing if the file has no certificate.
+// chainExpiry returns the expiry of the certificate chain in a file, completed with the CAs in
+// trusted. The argument key is the configuration key that names the file, and labels the result.
+// The result has one element, or none if the file has no certificate.
 func (c *Config) chainExpiry(key, file string, trusted []*x509.Certificate) []cluster.CertificateExpiry {
 	presented := c.certificates(file)
 	if len(presented) == 0 {

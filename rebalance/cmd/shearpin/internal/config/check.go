@@ -19,8 +19,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checker validates a configuration's values, and the files that they name. A field whose YAML had
-// the wrong structure appears to it as empty.
+// checker validates a configuration's values, and the files that they name. It runs after decoding.
+// If a field couldn't be decoded because its YAML had the wrong structure, the checker sees that
+// field as empty.
 type checker struct {
 	c *Config
 	// warnings are about settings that work, but are probably not intended.
@@ -71,8 +72,8 @@ func (ck *checker) warnf(field, format string, args ...any) {
 	ck.warnings = append(ck.warnings, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// validationError returns an error at the position of a field or, if the field is
-// missing, of its parent.
+// validationError returns an error about a field, with the field's line and column in the file. If
+// the file lacks that field, the error gets the position of the nearest section that encloses it.
 func (c *Config) validationError(field, why string) *Error {
 	e := &Error{File: c.Path, Field: field, Why: why}
 	for at := field; ; at = parent(at) {
@@ -197,8 +198,10 @@ func (ck *checker) nodes() {
 	}
 }
 
-// checkUnique checks that entry i of list has a value for key, and that the value is
-// unique in the list.
+// checkUnique records a validation error if the value of the field list[i].key is empty, or if an
+// earlier entry of that list has the same value. The argument seen maps the values so far to the
+// indexes of their entries, and checkUnique adds to it. The argument what is the field's name in
+// the error message.
 func (ck *checker) checkUnique(seen map[string]int, list string, i int, key, what, value string) {
 	field := fmt.Sprintf("%s[%d].%s", list, i, key)
 	if value == "" {

@@ -218,8 +218,9 @@ func (ck *checker) store() {
 	}
 }
 
-// newNames rejects the node names that the manager would reject. It accepts any name for a node
-// that is already in the store.
+// newNames records a validation error for each configured node whose name the manager would reject
+// when adding the node. Nodes that are already in the store aren't going to be added, so their
+// names aren't checked.
 func (ck *checker) newNames(kept store.Store) {
 	doc, _, err := catalog.NewMembers(rebalance.Config{Store: kept}).Read(context.Background())
 	if !ck.noError("store", err) {

@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Compare lists the differences between the cluster and the configuration, in the order of the
-// file, each with a way to resolve it. Keys that the file omits are not compared. With etcd, it
-// reports no differences.
+// Compare lists the differences between the running cluster and the configuration file, in the
+// order of the file, each with a way to resolve it. Keys that the file omits are not compared. If
+// the cluster's store is in etcd, Compare compares nothing, and returns an empty list.
 func (c *Config) Compare(members []rebalance.Member, buckets []rebalance.BucketStatus) []client.Difference {
 	d := &comparison{c: c}
 	if c.Etcd != nil {
@@ -69,10 +69,12 @@ func (c *comparison) node(field string, node Node, members []rebalance.Member) {
 	}
 }
 
-// none stands for an empty value.
+// none is the word that messages show in place of an empty value.
 const none = "none"
 
-// edit records a difference that a command can resolve.
+// edit records a difference in a setting that can be changed in the running cluster. The message
+// offers two remedies: changing the configuration file, or running a command that changes the
+// cluster.
 func (c *comparison) edit(kind, field, key, name, configured, current string) {
 	c.add(field+"."+key, name, configured, current, fmt.Sprintf("has %s %s, but %s in the configuration: change it there, or run %s",
 		key, cmp.Or(current, none), cmp.Or(configured, none), advice.SettingDiffers(kind, name, key, configured).Command))

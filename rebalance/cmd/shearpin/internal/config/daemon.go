@@ -120,15 +120,14 @@ func (a *Agent) checkEnginePEM(ck *checker, c *daemon.Config) {
 	}
 }
 
-// AllowEngineProblems makes [Agent.CheckFiles] report two problems as warnings instead of errors,
-// because an agent can start despite them.
+// AllowEngineProblems makes [Agent.CheckFiles] report two problems of the engine as warnings
+// instead of errors, because the agent can start despite them:
 //
-// The first problem is that the engine's program isn't installed. The agent doesn't run that
-// program, which may be installed in a separate container. Before the engine's first start, the
-// agent can't always tell whether that is the case.
-//
-// The second problem is a certificate file that the engine can't parse. A running engine then keeps
-// its previous certificate.
+//   - The engine's executable is missing. The agent doesn't run it, and it may be installed in a
+//     separate container. Until the engine's first start, the agent can't always tell whether the
+//     engine has a separate container.
+//   - The engine can't parse a certificate file. A running engine then keeps its previous
+//     certificate.
 func (a *Agent) AllowEngineProblems() { a.allowsEngineProblems = true }
 
 // DaemonConfig turns the section into a daemon.Config. It reads the passwords and the settings.

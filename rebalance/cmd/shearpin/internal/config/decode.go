@@ -105,8 +105,9 @@ func tooDeep(tokens token.Tokens) *token.Position {
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 
-// syntaxError records why the file is not YAML. The parser's message may quote text from the file,
-// which could be a password. So quoted text is only kept if it is one of the given keys.
+// syntaxError records the YAML parser's error as a validation error. The parser's message may quote
+// text from the file, and that text could be a password. So syntaxError blanks out all quoted text,
+// unless it is one of the known configuration keys in the argument keys.
 func (d *decoder) syntaxError(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
 	if at, ok := errors.AsType[yaml.Error](err); ok {
@@ -213,9 +214,11 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	}
 }
 
-// restrictedKeys are the keys that only accept certain words. If such a key has a number or a
-// boolean, the usual advice to put the value in quotes wouldn't help. The key's own check lists the
-// valid values instead.
+// restrictedKeys are the text keys that only accept certain words or formats.
+//
+// For other text keys, the decoder rejects a number or a boolean, and advises putting it in quotes.
+// For these keys, quotes wouldn't make the value valid. So the decoder accepts the value as text,
+// and leaves it to the key's own check to reject it and say what is allowed.
 var restrictedKeys = []string{
 	"backend", "compression", "conflict_resolution", "copy", "eviction", "format", "kind", "max_ttl", "min_durability", "mode",
 	"tombstone_age", "verify",

@@ -15,13 +15,16 @@ import (
 
 // This file contains the information that managers exchange about their configurations.
 
-// RetiredManagersFile is a file next to a manager's configuration that contains the peer_tls
-// certificates of the managers that must never lead again. The name is fixed rather than set by a
-// configuration key, because after a rollback, the older release would refuse a key that it doesn't
-// know.
+// RetiredManagersFile is the name of a file in the same folder as a manager's configuration. It
+// contains the peer_tls certificates of the managers that must never lead again.
+//
+// No configuration key names this file. If one did, rolling back to an older release would fail,
+// because that release would refuse the unknown key.
 const RetiredManagersFile = "retired-managers.pem"
 
-// Profile reads the IDs of this manager and of the retired ones. It leaves Settings empty.
+// Profile returns the information that this manager advertises to the other managers. It derives
+// the IDs of this manager and of the retired managers from their certificate files. The result's
+// field Settings is left for the caller to fill in.
 func (c *Config) Profile() (profile etcd.Profile) {
 	profile.Managers, profile.URLs = len(c.Managers), c.Managers
 	if c.PeerTLS != nil {
@@ -68,8 +71,8 @@ func (c *Config) SharedSettings(latest *Config, callers []Caller) string {
 		tokens = append(tokens, fmt.Sprintf("%s %s %x", caller.Name, caller.Role, caller.Digest))
 	}
 	slices.Sort(tokens)
-	// A two-byte digest of all tokens is enough to reveal a difference, but too short to confirm a
-	// guessed token.
+	// Publish only two bytes of the tokens' hash. That is enough to notice that two managers have
+	// different tokens, but too little to let a reader confirm a guessed token.
 	digests := []string{fmt.Sprintf("control.tokens=%.2x", sha256.Sum256(fmt.Append(nil, tokens)))}
 	return strings.Join(append(digests, digestSettings("", reflect.ValueOf(*c), reflect.ValueOf(*latest))...), " ")
 }

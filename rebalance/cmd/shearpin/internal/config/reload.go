@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// reloadable are the keys that can change while the manager runs. A key includes its subkeys,
-// unless the whole section appears or disappears.
+// reloadable lists the keys that can change while the manager runs. An entry also covers the keys
+// nested below it. An entry that ends with a dot covers only those nested keys: adding or removing
+// the whole section needs a restart.
 var reloadable = []string{
 	"nodes", "buckets", "managers", "credentials", "mechanisms", "allow_plain_auth",
 	"tls.", "janitor_interval", "verify", "verify_interval", "retry", "throttle", "compaction",

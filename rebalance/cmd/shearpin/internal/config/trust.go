@@ -10,10 +10,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// TrustManagers is like [Config.TrustControl], but trusts all managers. The managers normally share
-// one private key, but their keys differ while that key is being replaced. So the result also
-// trusts any certificate that has the managers' subject and was issued by the CA of peer_tls.
-// Agents' certificates are never trusted, because a node's name could equal the managers' subject.
+// TrustManagers is like [Config.TrustControl], but the result trusts every manager of the cluster.
+//
+// The managers normally share one private key, so trusting that key is enough. But their keys
+// differ while the key is being replaced. So the result also trusts any certificate that the CA of
+// peer_tls has issued with the same subject as this manager's certificate. Agents' certificates are
+// excluded from that rule, because a node could have a name that gives its agent the same subject.
 func (c *Config) TrustManagers() (*tls.Config, error) {
 	trusted, err := c.TrustControl()
 	if trusted == nil || err != nil {

@@ -60,7 +60,9 @@ func (c *Console) CheckedFailover(f client.Failover) {
 // CheckedGracefulFailover prints what a graceful failover would do.
 func (c *Console) CheckedGracefulFailover(f client.Failover) {
 	for i := range f.Buckets {
-		f.Buckets[i].NotDurable = 0 // f.Warning has the count, and no key becomes unreadable
+		// Suppress the lines about vbuckets on which durable writes become impossible. f.Warning
+		// already has their number, and a graceful failover makes no key unreadable.
+		f.Buckets[i].NotDurable = 0
 	}
 	c.CheckedFailover(f)
 }
@@ -104,8 +106,9 @@ func (c *Console) Janitor(j client.Janitor) {
 	}
 }
 
-// groupByCause returns the problems of a bucket, with one line for all held vbuckets that have the
-// same cause.
+// groupByCause returns the lines to print for a bucket's problems. The argument held lists the
+// vbuckets that the janitor won't repair without an operator. If several of those have the same
+// cause, their problems are merged into one line.
 func groupByCause(problems []string, held []rebalance.HeldVBucket) (lines []string) {
 	byReason, vbs := map[string]rebalance.HeldVBucket{}, map[string][]string{}
 	for _, h := range held {

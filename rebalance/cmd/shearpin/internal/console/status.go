@@ -85,7 +85,8 @@ func (c *Console) Status(whole client.Status) {
 	}
 }
 
-// Deleted prints how to restore the documents that keep-copy has deleted.
+// Deleted prints how to restore the documents that were deleted when an operator chose one copy of
+// a vbucket over the others with the keep-copy command.
 func (c *Console) Deleted(all []cluster.DeletedDocuments) {
 	for _, finding := range trouble.Deleted(all) {
 		c.Step(finding.Text)

@@ -9,8 +9,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
-// The daemon's default connection limits, and the file descriptors that it reserves. It reserves a
-// fixed number for its files, and three per thread, counting up to 64 threads plus two extra.
+// The daemon's default connection limits, and the file descriptors that it sets aside for purposes
+// other than connections. It reserves a fixed number for its files, and three for each thread.
+// reservedForThreads allows for the largest number of threads that the daemon counts, which is 64
+// plus two extra.
 const (
 	defaultConnections       = 60000
 	defaultSystemConnections = 5000
@@ -18,8 +20,9 @@ const (
 	reservedForThreads       = 3 * (64 + 2)
 )
 
-// roomForConnections returns how many of a daemon's open files are left for connections. The
-// argument is 0 if the limit is unknown.
+// roomForConnections returns how many file descriptors the daemon has left for connections, given
+// its limit on open files. If openFiles is 0, which means that the limit is unknown, the result is
+// unlimited.
 func roomForConnections(openFiles uint64) uint64 {
 	if openFiles == 0 {
 		return math.MaxUint64
@@ -27,23 +30,23 @@ func roomForConnections(openFiles uint64) uint64 {
 	return openFiles - min(openFiles, reservedForFiles+reservedForThreads)
 }
 
-// shareConnections sets system_connections if settings only has max_connections.
+// shareConnections divides the daemon's connections between clients and the system ports, if the
+// operator has set max_connections but not system_connections.
 //
-// The daemon gives clients the difference between the two settings, as an unsigned number. With the
-// default for system_connections, a max_connections of 5,000 would leave clients no connection, and
-// a lower one would wrap around to no limit at all. So clients get at least half of
-// max_connections.
+// The daemon limits clients to max_connections minus system_connections, as an unsigned number.
+// Since system_connections defaults to 5,000, a max_connections of 5,000 would leave clients no
+// connection, and a lower one would wrap around to no limit at all. So shareConnections sets
+// system_connections such that clients get at least half of the operator's max_connections.
 //
-// The other half may be too little for replication, which needs about three connections for each
-// bucket and other node. So shareConnections raises max_connections until the system ports get
-// their default number of connections, as far as the limit on open files (the argument openFiles)
-// allows.
+// The other half may be too little for the system ports, because replication needs about three
+// connections per bucket for each other node. So shareConnections then raises both settings by the
+// same amount, until system_connections reaches its default or the limit openFiles is used up.
 func shareConnections(settings object, openFiles uint64) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return
 	}
-	// Treat 0 like the default. Clients could always connect with that value, and must still be
-	// able to.
+	// Treat a max_connections of 0 as the default, not as a limit of zero. Clients have always been
+	// able to connect with that setting, and that must not change.
 	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections)
 	system := min(wanted/2, defaultSystemConnections)
 	clients := wanted - system
@@ -98,11 +101,13 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	}
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
-		// There are too few descriptors for the daemon's full reserve. The daemon discards
-		// max_connections if that limit plus its reserve exceeds the available descriptors. So
-		// choose a huge limit, which makes the sum overflow and pass that check. Clients get the
-		// difference between the two limits, so they are still capped. The system port stays
-		// unlimited.
+		// The daemon's reserve would take more than half of the descriptors, and leave too few for
+		// connections. But the daemon discards max_connections if that limit plus its reserve exceeds
+		// the available descriptors.
+		//
+		// To get past that check, choose a max_connections so large that the sum overflows, and set
+		// system_connections just below it. Clients get the difference between the two, so they are
+		// still capped. The system port is left without a limit.
 		all = math.MaxUint64 - reservedForFiles + 1
 		system = all - min(wanted, openFiles/4)
 	}
@@ -119,7 +124,8 @@ func countOr(value any, fallback uint64) uint64 {
 	return fallback
 }
 
-// fewFiles returns the warning of [fitConnections] for the engine's last start.
+// fewFiles returns a warning if the engine's limit on open files, as recorded at its last start, is
+// so low that [fitConnections] has to reduce its connection limits. Otherwise it returns "".
 func (c *Config) fewFiles() string {
 	settings := c.ownSettings()
 	if settings == nil || c.Command == Embedded {

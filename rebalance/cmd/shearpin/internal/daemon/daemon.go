@@ -150,9 +150,11 @@ func (c *Config) commandLine() (args, env []string) {
 	return []string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile))
 }
 
-// Become replaces this process with the daemon, which keeps the lock on its folder. It only returns
-// if that fails. companion is a command that calls [Accompany]; the daemon's standard error goes
-// through it.
+// Become replaces this process with the daemon, and only returns if that fails. It first locks the
+// daemon's folder, and the daemon inherits that lock.
+//
+// The argument companion is a command that calls [Accompany]. Become starts it as a separate
+// process, and pipes the daemon's standard error into it.
 func (c *Config) Become(ctx context.Context, companion *exec.Cmd) error {
 	running, err := c.checkAndPrepare(ctx, os.Stderr)
 	if err != nil {

@@ -66,8 +66,8 @@ type acceptance struct {
 	err  error
 }
 
-// alsoListen returns a listener that accepts connections both from first and on addr. If it can't
-// listen on addr, it closes first.
+// alsoListen opens a second listener on addr, and returns a listener that accepts the connections
+// of both. If it can't listen on addr, it closes the listener that was passed in.
 func alsoListen(ctx context.Context, first net.Listener, addr string) (net.Listener, error) {
 	second, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	if err != nil {

@@ -85,8 +85,9 @@ type keeperEntry struct {
 	Gate gate `json:"gate,omitzero"`
 }
 
-// writePrivileges writes privilegesFile with the applications' entries, restricted by g, and the
-// entries of Shearpin's own users. It modifies entries. The caller holds the lock.
+// writePrivileges writes privilegesFile. The argument entries holds the privileges of the
+// applications' users. writePrivileges modifies it in place: it removes access to the buckets that
+// g lists as closed, and adds Shearpin's own users. The caller must hold the lock on filesLock.
 func (c *Config) writePrivileges(entries object, g gate) error {
 	for _, entry := range entries {
 		g.restrict(entry)

@@ -14,27 +14,39 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// A restarted engine serves reads, touches and deletions as soon as it has loaded a bucket,
-// although its copies may be outdated until a manager has checked them and admitted clients. So
-// each start of the engine closes its buckets to applications, by removing the buckets from the
-// applications' privileges, and the agent reopens each bucket once it admits clients. Buckets are
-// only closed at a start, when no connection is open: an SDK that can't select a bucket reconnects,
-// but one that loses a privilege on an open connection fails its requests.
+// A restarted engine serves reads, touches and deletions as soon as it has loaded a bucket. But its
+// vbucket copies may be outdated until a manager has checked them, and told the engine to admit
+// clients.
+//
+// To keep applications away in the meantime, each start of the engine "closes" the buckets, by
+// removing them from the applications' privileges. The agent "opens" each bucket again, by
+// restoring those privileges, once the bucket admits clients.
+//
+// Buckets are only closed when the engine starts, because no application is connected then. An SDK
+// that can't select a bucket just reconnects, but an SDK that loses a privilege on an open
+// connection fails its requests.
 
-// gate records which buckets applications may select. It is stored in the keeper's entry of
-// privilegesFile, where the engine ignores it, so that the gate and the privileges are always
-// consistent. Release 0.6 drops the gate when it writes the file, and opens all buckets.
+// gate records which buckets applications may select (the open buckets), and which they may not
+// select yet after a restart of the engine (the closed buckets).
+//
+// It is stored in privilegesFile, as an extra field that the engine ignores in the entry of
+// [keeperUser]. The gate and the privileges that enforce it are thus written together, and always
+// agree. Release 0.6 doesn't know the field: when it writes the file, it drops the gate and opens
+// all buckets.
 type gate struct {
-	// Start uniquely identifies the engine start that closed the buckets.
+	// Start is a random ID that is generated whenever the engine starts and its buckets are closed to
+	// applications. A different value shows that the engine has restarted.
 	Start string `json:"start,omitempty"`
-	// Closed lists the buckets that the engine already had before its latest start, and that
-	// haven't admitted clients since. Open lists the engine's other buckets.
+	// Closed lists the buckets that applications may not select. These buckets existed before the
+	// engine's latest start, and haven't begun to admit clients since. Open lists the engine's other
+	// buckets.
 	Closed []string `json:"closed,omitempty"`
 	Open   []string `json:"open,omitempty"`
 }
 
-// readGate returns an empty gate if the file is missing or damaged. The next write
-// repairs the file.
+// readGate reads the [gate] from privilegesFile. If the file is missing or damaged, it returns an
+// empty gate, which closes no bucket. That needs no error, because the next write replaces the
+// file.
 func (c *Config) readGate() gate {
 	var entries map[string]struct{ Gate gate }
 	if text, err := os.ReadFile(c.path(privilegesFile)); err != nil || json.Unmarshal(text, &entries) != nil {
@@ -57,7 +69,8 @@ func (c *Config) changeGate(change func(gate) gate) error {
 	return c.writePrivileges(all.Privileges, change(c.readGate()))
 }
 
-// afterRestart returns the gate to use when the engine starts.
+// afterRestart returns the gate for a new start of the engine, in which all of g's buckets are
+// closed to applications.
 func (g gate) afterRestart() gate {
 	if len(g.Closed)+len(g.Open) == 0 {
 		return g
@@ -67,8 +80,10 @@ func (g gate) afterRestart() gate {
 
 func sortedUnion(a, b []string) []string { return slices.Sorted(slices.Values(lists.Union(a, b))) }
 
-// restrict removes the closed buckets from an application's privileges entry. The wildcard * can't
-// have exceptions, so it is replaced with the list of open buckets.
+// restrict edits an application user's entry of privilegesFile, so that it grants no access to the
+// buckets in g.Closed. The entry may grant access to all buckets with the wildcard *, which can't
+// have exceptions. If any bucket is closed, restrict therefore replaces the wildcard with the
+// buckets in g.Open.
 func (g gate) restrict(entry any) {
 	fields, _ := entry.(object)
 	buckets, _ := fields["buckets"].(object)
@@ -83,8 +98,9 @@ func (g gate) restrict(entry any) {
 	maps.DeleteFunc(buckets, func(name string, _ any) bool { return slices.Contains(g.Closed, name) })
 }
 
-// AfterAdmission implements AgentConfig.AfterAdmission. If it fails, Run tries again
-// and reports why.
+// AfterAdmission implements AgentConfig.AfterAdmission. It gives applications access to the buckets
+// that have begun to admit clients. It ignores errors, because [Keeper.Run] regularly does the same
+// work, and reports any error that persists.
 func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
 	_ = k.withLock(ctx, func(ctx context.Context) error {
 		if !k.usersKnown { // a new connection: the keeper may lack its own privileges
@@ -96,15 +112,16 @@ func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
 	})
 }
 
-// openBuckets records the engine's buckets for its next start, and opens those that have been
-// admitted.
+// openBuckets updates the [gate]. It restores the applications' access to each closed bucket that
+// now admits clients. It also records which buckets the engine has, so that the engine's next start
+// knows which buckets to close.
 func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	// Read the gate after connecting and before querying. A gate belongs to one start of the
-	// engine. This order ensures that the answers to the queries come from the same start as the
-	// gate.
+	// Read the gate from its file after connecting to the engine, but before querying it. Each start
+	// of the engine writes a new gate, and a restart breaks the connection. So if the queries below
+	// succeed, their answers come from the same run of the engine as this gate.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}
@@ -149,9 +166,11 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 // it would close the connection.
 const noBucket = "@no bucket@"
 
-// admitsClients reports whether a bucket admits clients. A config-only bucket never counts as
-// admitting clients, because the engine may load outdated copies into it at any time, without
-// closing the bucket's connections.
+// admitsClients reports whether the engine has been told to admit clients to a bucket.
+//
+// It returns false for a config-only bucket, which has a configuration but no data. The engine may
+// load outdated vbucket copies into such a bucket at any time, and it doesn't close the bucket's
+// connections when it does. So applications must not have access to the bucket yet.
 func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {

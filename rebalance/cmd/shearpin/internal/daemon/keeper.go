@@ -20,13 +20,13 @@ import (
 )
 
 const (
-	// keepInterval is the interval between checks for changes, and retryInterval is the interval
-	// between attempts to reach a daemon that is down. A restarted daemon can't serve TLS until the
-	// keeper has reached it.
+	// keepInterval is how often the [Keeper] checks whether a running daemon needs an update.
+	// retryInterval is how often it tries to reach a daemon that is down. That interval is short,
+	// because a restarted daemon can't serve TLS until the Keeper has sent it the certificate.
 	keepInterval  = time.Second
 	retryInterval = 200 * time.Millisecond
-	// refusedInterval is the time between two attempts if the daemon refuses something. Each
-	// attempt hashes passwords.
+	// refusedInterval is how long to wait before trying again after the daemon has refused an update.
+	// It is long because each attempt hashes passwords, which is expensive.
 	refusedInterval = 5 * time.Second
 	// updateTimeout bounds one update of the daemon.
 	updateTimeout = 30 * time.Second
@@ -34,8 +34,9 @@ const (
 	logInterval = time.Minute
 )
 
-// notRunning is the one text that is used for every failure to reach the daemon, whatever the
-// details of the error.
+// notRunning is the problem that [Keeper.Run] remembers whenever it can't reach the daemon. Run
+// logs a problem each time its text changes, so using one text for all such errors means that an
+// outage is only logged once.
 const notRunning = "the engine is not running"
 
 var errNeverStarted = errors.New("the engine has never been started")
@@ -59,14 +60,17 @@ type Keeper struct {
 	// lock is a semaphore that guards the fields below it. Unlike a mutex, it can be waited for
 	// with a context.
 	lock chan struct{}
-	// users is the last content for usersFile that a manager has sent, or nil.
+	// users holds the applications' accounts as last received from a manager, in the format of
+	// usersFile. It is nil until a manager has sent them.
 	users  []byte
 	client *kv.Client
-	// applied is the digest of the configuration that was last sent to the daemon on this
-	// connection. usersKnown means that the daemon has loaded the accounts in the field users.
+	// The field applied is the digest of the configuration that the daemon last accepted. The field
+	// usersKnown is true if the daemon has loaded the accounts in k.users. Both are reset when the
+	// connection to the daemon ends.
 	applied    [sha256.Size]byte
 	usersKnown bool
-	// gate is the gate that the daemon has loaded; nil until it has been read on this connection.
+	// The field gate caches the record of which buckets the daemon has closed to applications. It is
+	// nil if that record has to be read from its file, as after a new connection or a change.
 	gate *gate
 }
 
@@ -77,8 +81,8 @@ func NewKeeper(config *Config) *Keeper {
 	return k
 }
 
-// Reconfigure applies the user, the passwords and the settings. The rest cannot change while the
-// daemon runs.
+// Reconfigure makes the keeper use the User, Passwords and Settings of config. It ignores the other
+// fields, because they can't change while the daemon runs.
 func (k *Keeper) Reconfigure(config *Config) {
 	next := *k.config.Load()
 	next.User = config.User
@@ -94,13 +98,16 @@ func (k *Keeper) Refuse(err error) {
 	k.refusal.Store(new("its engine and agent would not start again, because their configuration has errors: " + err.Error()))
 }
 
-// problemNote is what the keeper tells its agent about the daemon's configuration. The field kind
-// is as in [hoststat.ProblemKindFile], and text is empty if all is well.
+// problemNote describes a problem with the daemon's configuration. The [Keeper] writes it to files
+// in the daemon's folder, from which the agent reports it. The field kind classifies the problem:
+// see [hoststat.ProblemKindFile]. The field text describes it, and is empty if there is no problem.
 type problemNote struct{ kind, text string }
 
-// publish writes the current problem to the files that the agent reads and reports from. The
-// argument last is what those files contained before the call, and the result is what they contain
-// afterwards.
+// publish writes a problem to the files in the daemon's folder from which the agent reports it. An
+// error that was passed to [Keeper.Refuse] takes the place of that problem.
+//
+// To avoid rewriting the files needlessly, publish returns what they now contain. Pass that result
+// as the argument last of the next call.
 func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNote {
 	if refusal := k.refusal.Load(); refusal != nil {
 		problem = problemNote{hoststat.OtherProblem, *refusal}
@@ -109,7 +116,7 @@ func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNot
 		return last
 	}
 	c := k.config.Load()
-	// The text is written even if the kind can't be, as on a full disk.
+	// Try to write the problem's text even if writing its kind fails, as it may on a full disk.
 	err := errors.Join(writeNote(c.path(hoststat.ProblemKindFile), problem.kind), writeNote(c.path(hoststat.ProblemFile), problem.text))
 	if err != nil {
 		log.Debug("daemon_problem_not_noted", "err", err) // the problem itself has been logged
@@ -118,7 +125,9 @@ func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNot
 	return problem
 }
 
-// unknownNote stands for files whose content isn't known. It equals no real note.
+// unknownNote is used in place of the last published problem if the content of the problem files
+// isn't known. It differs from every real problem, so the next call of [Keeper.publish] rewrites
+// the files.
 var unknownNote = problemNote{kind: "unknown"}
 
 // Run updates the daemon after each of its starts, and whenever a password, the certificate, the
@@ -225,8 +234,9 @@ func (k *Keeper) disconnect() {
 	k.gate = nil
 }
 
-// update brings the daemon up to date, if necessary. A failed step doesn't stop the other steps,
-// because a restarted daemon needs its certificate even if the files can't be written.
+// update sends the daemon its users, certificate and settings, unless it already has the current
+// configuration. If one of these steps fails, update still tries the others. In particular, a
+// restarted daemon needs its certificate even if its configuration files can't be written.
 func (k *Keeper) update(ctx context.Context) (updated bool, err error) {
 	wanted, err := k.config.Load().digest()
 	if err != nil || wanted == k.applied {

@@ -39,8 +39,9 @@ var (
 	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
 )
 
-// errorIn returns the error that a line of the daemon's standard error reports, or "". Libraries
-// print harmless remarks there too.
+// errorIn returns the error message in one line of the daemon's standard error, or "" if the line
+// reports no error. Not every line does, because the daemon's libraries also print harmless
+// messages to standard error.
 func errorIn(line string) string {
 	text, isError := strings.CutPrefix(line, "  what():  ")
 	if prefix := logPrefix.FindStringSubmatch(line); prefix != nil {
@@ -54,9 +55,11 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
-// record saves an error of a running daemon in folder. The daemon also logs its responses to
-// CREATE_BUCKET as errors, but they don't explain a later exit, so they are not saved as its last
-// error.
+// record saves an error that the running daemon has logged, in a file in folder.
+//
+// Most errors are saved as the daemon's last error, which serves to explain why it exited. Errors
+// from creating a bucket don't explain a later exit, so they are saved in a separate file, or
+// dropped if the response to the request already says the same.
 func record(folder, text string) error {
 	switch {
 	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists

@@ -17,12 +17,14 @@ import (
 	"time"
 )
 
-// ownKeys are the settings that the operator may not override. With parent_identifier, the daemon
-// would die with another process.
+// ownKeys are the daemon's settings that the operator may not set. Shearpin sets all of them itself
+// except parent_identifier, which must stay unset because it makes the daemon exit when some other
+// process does.
 var ownKeys = []string{"root", "rbac_file", "interfaces", "stdin_listener", "parent_identifier"}
 
-// settingTypes lists the settings of engine 8.0 by their type. A value of another type keeps the
-// daemon from starting. Other keys are passed on unchecked, because later engines may know them.
+// settingTypes lists the settings that engine 8.0 knows, grouped by the type of their values. The
+// types are checked because the daemon doesn't start if a value has the wrong type. Settings that
+// aren't listed here are passed on unchecked, because later engines may know them.
 var settingTypes = []struct {
 	name string
 	fits func(any) bool
@@ -157,10 +159,13 @@ func merge(defaults, given object) object {
 	return defaults
 }
 
-// fallbackSalt returns the secret from which the daemon derives salts for users that don't exist.
-// To look real, these salts must survive restarts and be the same on all nodes. Deriving the secret
-// from the cluster's password achieves that. But anybody can request such a salt, and use it to
-// test guesses of the secret. So the cluster's password is only used if it is long.
+// fallbackSalt returns the secret from which the daemon derives fake SCRAM salts, which it sends
+// when someone tries to log in as a user that doesn't exist.
+//
+// To look real, a fake salt must stay the same across restarts, and be the same on all nodes.
+// Deriving the secret from the cluster's password achieves both. But anybody can request a fake
+// salt, and then use it to test guesses of that password. So the cluster's password is only used if
+// it is at least as long as this node's random keeperPassword. Otherwise keeperPassword is used.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
 	if len(c.Passwords[0]) >= len(keeperPassword) {

@@ -12,9 +12,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// launch is the content of launchFile: the facts about the engine's process that its settings
-// depend on. The agent also writes the engine's settings, and needs this record because its own
-// process may see other files and have other limits. The fields are zero if they are unknown.
+// launch is the content of launchFile, which is written when the engine starts. It records the
+// facts about the engine's process that the engine's settings depend on. The fields are zero if
+// they are unknown.
+//
+// The agent needs this record because it also writes the engine's settings. It can't determine
+// these facts by itself, since its own process may see a different file system and have different
+// limits.
 type launch struct {
 	// Root is the folder of the installation.
 	Root      string `json:"root"`
@@ -59,8 +63,9 @@ func noteContainer(folder string, container hoststat.Container) error {
 // containerInterval is the time between two measurements of the engine's container.
 const containerInterval = 5 * time.Second
 
-// watchContainer keeps the record of the engine's container up to date until stop is called. If the
-// container has no memory limit, the measurements never change, so nothing is written.
+// watchContainer regularly measures the memory of the engine's container, until stop is called.
+// Whenever the result changes, it writes the result to a file in folder, for the agent to read. If
+// the container has no memory limit, the result never changes, so nothing is written.
 func watchContainer(ctx context.Context, folder string) (stop func()) {
 	ctx, stop = context.WithCancel(ctx)
 	go func() { // nobody waits for it, because the disk may hang

@@ -43,7 +43,7 @@ type observations struct {
 	repaired    bool
 	janitorRuns int
 
-	// writers is the error of the first writer that failed.
+	// The field writers holds the error of the first workload writer that failed, or nil if none did.
 	writers error
 	acked   int
 	// documents and replicas report whether the document check and the replica check ran to
@@ -60,19 +60,20 @@ type expectation struct {
 	// firstExit is the role of the connection process that must exit first; empty if no connection
 	// may exit.
 	firstExit string
-	// cause returns the texts that must appear in the reasons for the first exit and for the failed
-	// rebalance.
+	// cause returns the substrings that two errors must contain: the exit reason of the first
+	// connection process to exit, and the error of the failed rebalance.
 	cause func(r fault.Record) []string
-	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a
-	// second rebalance must complete.
+	// If fails is true, the fault must make the first rebalance fail. The janitor must then repair
+	// the cluster, and a second rebalance must complete.
 	fails bool
-	// The field restarts means that consumer connections must restart at least once, even though
-	// the demo doesn't observe their exits. Setting firstExit also requires a restart. If neither
-	// field is set, there must be no restarts.
+	// If restarts is true, a consumer connection must restart at least once. It is meant for faults
+	// in which the demo can't observe the connection's exit; if firstExit is set, a restart is
+	// required anyway. If neither field is set, no connection may restart.
 	restarts bool
 }
 
-// lostAgent is a placeholder kind for [KillAgent], which is not a fault that a node can inject.
+// lostAgent is the fault.Kind under which the demo records a [KillAgent] fault. Package fault has
+// no kind for it, because that package only covers faults that a node can inject.
 const lostAgent fault.Kind = 0
 
 // expectations maps every kind of fault to its expected outcome.

@@ -32,10 +32,11 @@ type Held struct {
 	Page string `json:"page,omitempty"`
 }
 
-// Format prints the user and the nodes. The password appears only in the JSON form.
+// Format implements fmt.Formatter. It prints the user and the nodes, and leaves out the password,
+// which only appears when a Held is encoded as JSON.
 func (h Held) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "held for %s: %v", h.User, h.Nodes) }
 
-// HeldNode is a node of the held cluster.
+// HeldNode is a node of the cluster that --hold keeps running after the demo.
 type HeldNode struct {
 	Name string `json:"name"`
 	Addr string `json:"addr"`
@@ -48,7 +49,8 @@ type ackedLine struct {
 	Unanswered []string `json:"unanswered,omitempty"`
 }
 
-// ErrNotUp means that there is no cluster to hold: it did not come up, or is closed.
+// ErrNotUp is returned by [Demo.Held] if the demo has no running cluster, either because the
+// cluster failed to start or because it has been closed.
 var ErrNotUp = errors.New("no cluster is up")
 
 // Held describes the running cluster and writes the file of acknowledged documents.

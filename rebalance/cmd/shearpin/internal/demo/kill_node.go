@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// KillNode kills an engine after the rebalance, later starts it again, and leaves the rest to
-// automatic failover.
+// KillNode is the fault that kills a node's engine after the rebalance, and later starts it again.
+// The demo makes no repairs itself: automatic failover has to fail the node over, and to add it
+// back.
 const KillNode = "kill-node"
 
 // healing holds the demo's automatic failover settings, whose delays are much shorter than the
@@ -32,8 +33,8 @@ type Healing struct {
 	// acknowledged a write of that kind.
 	PlainSeconds   Decimal `json:"plain_seconds"`
 	DurableSeconds Decimal `json:"durable_seconds"`
-	// DurableWrites and PlainWrites count the writes that were acknowledged around the kill. The
-	// other two fields count how many of them were lost.
+	// DurableWrites and PlainWrites count the writes of each kind that were acknowledged around the
+	// time of the kill. DurableLost and PlainLost count how many of those writes were lost.
 	DurableWrites int `json:"durable_writes"`
 	DurableLost   int `json:"durable_lost"`
 	PlainWrites   int `json:"plain_writes"`

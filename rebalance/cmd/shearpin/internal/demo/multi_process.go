@@ -28,7 +28,8 @@ import (
 type multiProcess struct {
 	opts        Options
 	credentials *kv.Credentials
-	// plan is nil without a fault. The engines consult it through hooks.
+	// plan says which fault to inject, and is nil if the run has none. The engines run in other
+	// processes, so they consult the plan through the server in the field hooks.
 	plan  *fault.Plan
 	hooks *hooks.Server
 	trace *slog.Logger
@@ -38,7 +39,8 @@ type multiProcess struct {
 	manager  *processes.Manager
 	managers []*processes.Manager
 	client   *client.Client
-	// frozen is the manager that was replaced while it was frozen.
+	// The field frozen is the former manager that the [FreezeManager] fault has suspended and
+	// replaced, or nil.
 	frozen *processes.Manager
 }
 
@@ -196,8 +198,9 @@ func (mp *multiProcess) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// collect copies the processes' logs into the trace. It uses the lowest level, so that old warnings
-// aren't printed after the run.
+// collect copies the logs of the cluster's processes into the demo's trace. It logs every line at
+// the debug level, whatever its original level. Otherwise warnings from earlier in the run would be
+// printed after the run has ended.
 func (mp *multiProcess) collect(ctx context.Context) {
 	handler := mp.trace.Handler()
 	if !handler.Enabled(ctx, slog.LevelDebug) {

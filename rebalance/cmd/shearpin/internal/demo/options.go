@@ -69,7 +69,7 @@ func (e FlagErrors) Error() string {
 	return strings.Join(texts, "; ")
 }
 
-// Unwrap lets errors.As find a single flag.
+// Unwrap returns the individual errors, so that errors.As can find a *[FlagError] among them.
 func (e FlagErrors) Unwrap() []error {
 	errs := make([]error, len(e))
 	for i, flag := range e {

@@ -52,8 +52,8 @@ type replacement struct {
 	steppedDown bool
 	// restarts is the number of replication restarts that the agents have counted.
 	restarts int
-	// leaders are the leaders before and after the fault. leaderless is how long there
-	// was no leader.
+	// The field leaders names the managers that led before and after the fault. The field leaderless
+	// is how long the cluster had no leader in between.
 	leaders    []string
 	leaderless time.Duration
 }

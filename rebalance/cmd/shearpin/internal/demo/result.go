@@ -71,8 +71,9 @@ type Fault struct {
 	// LeaderlessMS is the time without a leader.
 	Leaders      []string `json:"leaders"`
 	LeaderlessMS *Decimal `json:"leaderless_ms"`
-	// TwoActives counts vbuckets that had two actives at some time. They are only checked for if a
-	// process is lost.
+	// TwoActives counts the vbuckets that were active on two nodes at once at some time. The demo
+	// only watches for that if the fault kills or freezes an agent or a manager; otherwise the count
+	// is 0.
 	TwoActives int `json:"two_actives"`
 }
 

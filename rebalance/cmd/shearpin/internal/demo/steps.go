@@ -14,7 +14,8 @@ import (
 const (
 	// repairTimeout is how long the janitor may take to repair what a failed rebalance left behind.
 	repairTimeout = 60 * time.Second
-	// repairInterval is the interval between janitor runs during that repair.
+	// repairInterval is the interval between janitor runs while the demo waits for the janitor to
+	// clean up after a failed rebalance.
 	repairInterval = 50 * time.Millisecond
 	// catchUpTimeout is how long replicas may take to receive the last writes.
 	catchUpTimeout = 30 * time.Second

@@ -51,7 +51,7 @@ const (
 type handler struct {
 	script *fault.Script
 	node   *kvnode.Node
-	// anyHost accepts requests whose Host header names another machine.
+	// If anyHost is true, a request is accepted even if its Host header doesn't name this machine.
 	anyHost bool
 
 	mu     sync.Mutex

@@ -23,7 +23,8 @@ type request struct {
 	Frame      []byte
 }
 
-// Server answers the nodes. Close it when done.
+// Server receives questions from nodes in other processes about what to do with a frame, and
+// answers them by calling an interceptor in this process. Close it when done.
 type Server struct {
 	hooks    func(node string) kvnode.Interceptor
 	listener net.Listener
@@ -80,7 +81,8 @@ func (s *Server) Close() error {
 	return err
 }
 
-// client is the interceptor of a node, which asks a [Server].
+// client is the [kvnode.Interceptor] that runs in a node's process. It asks a [Server] what to do
+// with each frame that it intercepts.
 type client struct {
 	mu       sync.Mutex
 	requests *json.Encoder

@@ -16,7 +16,8 @@ type BucketSettings struct {
 
 const defaultVBuckets = 1024
 
-// settingsOf returns the settings of a configured bucket, or the zero value if they are the
+// settingsOf returns the settings of the configured bucket b. If they equal the defaults for a
+// cluster with the given number of nodes, it returns the zero value, which stands for those
 // defaults.
 func settingsOf(b config.Bucket, nodes int) (defaults BucketSettings) {
 	if settings := (BucketSettings{

@@ -14,11 +14,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Change is the work that a script must do to make the machines match cluster.json. If the cluster
-// is altered again before the script has finished, the new work is added, and the next script does
-// both.
+// Change is the work that remains to be done on the machines so that they match cluster.json, such
+// as retiring or replacing hosts. A generated shell script does that work.
+//
+// If the operator alters the cluster again before the script has finished, the new work is added to
+// the same Change. The next script then does both the old and the new work.
 type Change struct {
-	// ID distinguishes the latest script from earlier ones, which must not run any more.
+	// ID identifies the latest script that was generated for this change. Each script checks that its
+	// own ID is still the one in cluster.json, so an earlier script refuses to run.
 	ID      string    `json:"id"`
 	Leaving []Leaving `json:"leaving,omitempty"`
 	// Joining names the hosts that get a node, and Promoted those that get a manager.
@@ -63,8 +66,9 @@ func (c *Cluster) readFinished(dir string) error {
 // IsUnfinished reports whether the script of the latest change has yet to finish.
 func (c *Cluster) IsUnfinished() bool { return c.unfinished }
 
-// ChangedLists returns the nodes whose entries in existing configurations are out of date, and
-// reports whether the lists of managers are out of date too.
+// ChangedLists reports which parts of the managers' existing configuration files are out of date.
+// It returns the names of the nodes that must be added to or removed from the list of nodes. The
+// result managers is true if the lists of managers and etcd members must be updated too.
 func (c *Cluster) ChangedLists() (nodes []string, managers bool) {
 	switch {
 	case !c.stored:
@@ -84,12 +88,14 @@ func (c *Cluster) CheckFinished() error {
 	return nil
 }
 
-// FinishFirst returns the error for a command that has to wait for an unfinished change.
+// FinishFirst returns the error for a command that is refused because an earlier change is
+// unfinished. The argument is the command line that finishes that earlier change.
 func FinishFirst(command string) error {
 	return errors.New("machines are being replaced: finish that first, with: " + command)
 }
 
-// ChangeCommand returns the command line that requests the whole change.
+// ChangeCommand returns a single "shearpin machines" command line that requests all the work in
+// c.Change, even if several commands have contributed to that work.
 func (c *Cluster) ChangeCommand() string {
 	leaving := lists.Union(Texts(c.Change.Leaving, Leaving.name))
 	joining := Arguments(c.Named(c.Change.Joining))
@@ -106,12 +112,14 @@ func (c *Cluster) ChangeCommand() string {
 	return CommandLine("add", joining...)
 }
 
-// checkIntent guards an unfinished recovery or retirement. Any new plan would also carry out that
-// unfinished work, so checkIntent refuses a request that doesn't ask for it.
+// checkIntent keeps a request from continuing an unfinished recovery or retirement by accident. Any
+// new plan would also carry out the unfinished work, so checkIntent refuses a request that doesn't
+// ask for that work.
 //
-// A request to retire a further machine is allowed, because that machine's failure may be what
-// blocks the unfinished work. That further machine is added to [Request].PresumedDown, and the plan
-// checks that it really is down. The exception is a machine that was only just joining.
+// It makes an exception for a request to retire another machine, because that machine's failure may
+// be what blocks the unfinished work. It adds that machine to [Request].PresumedDown, so that the
+// plan checks that the machine really is down. A machine that the unfinished change was still
+// adding is not checked, and may be retired even if it is up.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
@@ -129,9 +137,11 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	return nil
 }
 
-// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports
-// whether a [Change] is needed. If no Change is needed, Alter has modified nothing, and the caller
-// should use [Cluster.Add].
+// Alter removes the hosts named in retire from the cluster's description, and adds the given hosts.
+// It also sets the number of managers, unless the argument managers is 0.
+//
+// It reports whether the request needs a [Change]. A request that simply adds nodes does not. In
+// that case Alter leaves the description as it was, and the caller should use [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
 	repeats := !grows && c.repeats(retire, hosts, managers)
@@ -181,14 +191,17 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 		return false, err
 	}
 	change.Joining = append(change.Joining, Names(added)...)
-	// new hosts are the first to get a manager
+	// The first hosts in c.Hosts run the managers. Put the new hosts right after the managers that
+	// stay, so that any vacant manager role goes to a new host rather than an existing one.
 	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others])
 	change.Promoted = append(change.Promoted, Names(c.ManagerHosts())[len(staying):]...)
 	return true, c.checkChange(grows)
 }
 
-// repeats reports whether a request just repeats the latest change. Once that change has finished,
-// a request to retire a name that a new host has reused is not a repeat: it refers to the new host.
+// repeats reports whether a request asks for nothing beyond the latest change.
+//
+// A change may replace a host with a new host of the same name. Once that change has finished, a
+// request to retire that name refers to the new host, so it does not count as a repeat.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || (len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd)) {
 		return false

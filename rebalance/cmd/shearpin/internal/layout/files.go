@@ -46,22 +46,29 @@ func WriteFile(path string, text []byte, mode fs.FileMode) error {
 	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
 }
 
-// The CAs are replaced in three steps: the machines trust both the old and the new CAs, switch to
-// new keys and certificates, and drop the old CAs. No step needs the old CAs' keys. The state is
-// kept at these paths in the private folder, so cluster.json doesn't change.
+// The CAs are replaced in three steps:
+//
+//  1. Trust: the machines trust the new CAs as well as the old ones.
+//  2. Switch: the machines get new keys, and certificates from the new CAs.
+//  3. Drop: the machines stop trusting the old CAs.
+//
+// No step needs the private keys of the old CAs. The progress of a replacement is recorded in the
+// following paths, relative to the private folder, rather than in cluster.json.
 const (
 	// Replacement is the folder that contains the other paths. It exists from the first step until
 	// the last step's script has finished.
 	Replacement = "replacement"
-	// NextCAs contains the new CAs and their keys, until the switch step moves them into the
-	// private folder. Until then, the old CAs issue certificates.
+	// NextCAs is the folder that holds the new CAs and their keys at first. The switch step moves
+	// them into the private folder, in place of the old CAs. Until that step, certificates are still
+	// issued by the old CAs.
 	NextCAs = Replacement + "/next"
-	// BothCAs contains the CA files that machines trust after the first step, and NewCAs those that
-	// they trust after the last step.
+	// BothCAs is the folder with the CA files that the trust step installs on the machines. They
+	// contain both the old and the new CAs. NewCAs is the folder with the files that the drop step
+	// installs, which contain only the new CAs.
 	BothCAs = Replacement + "/both"
 	NewCAs  = Replacement + "/new"
-	// Switched is written when the switch script finishes. It lists the [AgentKey] of each host
-	// that was left out.
+	// Switched is a file that the script of the switch step writes when it finishes. It lists the
+	// [AgentKey] of each host that the operator excluded from that step with --without.
 	Switched = Replacement + "/switched"
 )
 
@@ -87,7 +94,8 @@ func Exists(path ...string) bool {
 // Replacing reports whether the CAs of a folder are being replaced.
 func Replacing(dir string) bool { return Exists(dir, Private, Replacement) }
 
-// AwaitsSwitch reports whether a folder has new CAs that don't issue its certificates yet.
+// AwaitsSwitch reports whether a CA replacement in the folder dir has created the new CAs, but has
+// not reached its switch step. Until that step, the old CAs issue the certificates.
 func AwaitsSwitch(dir string) bool { return Exists(dir, Private, NextCAs) }
 
 // AgentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor
@@ -109,11 +117,14 @@ func CopyFile(from, to string, mode fs.FileMode) error {
 	return WriteFile(to, text, mode)
 }
 
-// ProgressFolder is the subfolder of the private folder in which unfinished rolling work keeps its
-// marker files. It was added in 0.6, and its file "command" in 0.7.
+// ProgressFolder is the subfolder of the private folder that records how far an unfinished rolling
+// restart or upgrade has got. It has a marker file for each stage that a host has reached, and a
+// file "command" with the command line that continues the work. The folder was added in 0.6, and
+// the file "command" in 0.7.
 const ProgressFolder = "rolling"
 
-// Progress returns the folder with the marker files of unfinished rolling work.
+// Progress returns the path of the [ProgressFolder] in dir, which records how far an unfinished
+// rolling restart or upgrade has got.
 func Progress(dir string) string { return filepath.Join(dir, Private, ProgressFolder) }
 
 // NextSecrets, in the private folder, holds the new password and tokens until the script that

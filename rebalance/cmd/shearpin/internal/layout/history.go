@@ -5,16 +5,21 @@ import (
 	"strings"
 )
 
-// Several operators may have copies of a folder, so the machines record which copy is current. A
-// plan adds a line with a random ID to the folder's history before it changes the first machine,
+// Several operators may each have a copy of the cluster's folder, and a copy may be outdated. To
+// detect that, the folder and the machines all keep a history of changes.
+//
+// A plan adds a line with a random ID to the folder's history before it changes the first machine,
 // and another line when it has finished. Both times it sends the history to all machines that are
-// up. A copy of the folder is up to date if its history contains the last line of each machine's
-// history. None of this needs a leader or a quorum. Releases before 0.7 keep no history, either in
-// the folder or in /var/lib/shearpin-machines.
+// up. A copy of the folder is therefore up to date if its history contains the last line of each
+// machine's history. None of this needs a leader or a quorum.
+//
+// The machines keep their history in /var/lib/shearpin-machines. Releases before 0.7 keep no
+// history, either there or in the folder.
 const (
 	History = "history"
-	// Rebuilt marks a private folder that was rebuilt from the machines' files. Such a folder
-	// adopts the machines' history instead of being checked against it.
+	// Rebuilt is a marker file. It means that the private folder was lost, and has been rebuilt from
+	// the machines' files. A rebuilt folder lacks the history, so a plan copies the machines' history
+	// into it instead of rejecting it as outdated.
 	Rebuilt = "rebuilt"
 	// Outgoing contains the files that a plan is sending to the machines.
 	Outgoing = "outgoing"

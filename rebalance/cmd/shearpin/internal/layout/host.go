@@ -140,8 +140,11 @@ func ParseAddresses(text string) (name string, addresses []string, err error) {
 	return name, addresses, nil
 }
 
-// SetAddresses replaces the additional addresses of the named hosts. Call it after changing the
-// hosts, even if others is empty. It reports whether an existing host needs new certificates.
+// SetAddresses replaces the additional addresses of the hosts that are named in others. It reports
+// whether an existing host needs new certificates as a result.
+//
+// It also checks that no additional address is the main address of another host. So call it after
+// any change of the hosts, even if others is empty.
 func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err error) {
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if !slices.Contains(Names(c.Hosts), name) {
@@ -150,8 +153,9 @@ func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err erro
 		renew = renew || (!slices.Contains(c.Request.Added, name) && !slices.Equal(c.Addresses[name], others[name]))
 		c.setAddresses(name, others[name])
 	}
-	// Hosts may share additional addresses, such as a gateway's. But a certificate for another
-	// host's main address would allow impersonating it.
+	// Hosts may share an additional address, such as a gateway's. But a host's additional address
+	// must not be the main address of another host. The first host would get a certificate for that
+	// address, and could use it to impersonate the other host.
 	for _, h := range c.Hosts {
 		for _, other := range c.Hosts {
 			if other != h &&

@@ -46,15 +46,16 @@ type Cluster struct {
 	// folders from earlier releases, so that adding a manager doesn't change how an existing
 	// cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
-	// HandsOver means that managers are configured to hand a node over before its engine stops
-	// cleanly. Like AddsBack, it is false in folders from earlier releases. It was added in 0.9.
+	// HandsOver means that the managers are configured to fail a node over gracefully before its
+	// engine stops cleanly, which is called a handover. The field was added in 0.9. Like AddsBack, it
+	// is false in folders from earlier releases.
 	HandsOver bool `json:"hands_over,omitempty"`
 
 	// Change is the latest change other than simply adding nodes, or nil.
 	Change *Change `json:"change,omitempty"`
 
-	// stored means that the cluster was read from a folder. unfinished means that the script for
-	// Change has not finished.
+	// The field stored is true if the cluster was read from an existing folder. The field unfinished
+	// is true if the script that applies Change to the machines has not run to its end.
 	stored, unfinished bool
 	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
 	recovering bool
@@ -66,13 +67,16 @@ type Cluster struct {
 type Request struct {
 	// Added names the hosts that are new.
 	Added []string
-	// Resumes means that an earlier change was unfinished.
+	// Resumes means that an earlier change was still unfinished when this command began, so this
+	// command's plan also carries out the rest of that change.
 	Resumes bool
 	// Extends is the command line of the unfinished change, if this command adds work to it.
 	Extends string
-	// Follows is the command line of the last finished change, if this command begins a new one.
+	// Follows is the command line of the previous change, which has finished. It is only set if this
+	// command begins a new change.
 	Follows string
-	// PresumedDown lists the hosts that this command may only retire if they turn out to be down.
+	// PresumedDown lists the hosts that this command retires in the middle of another, unfinished
+	// change. That is only allowed for hosts that are down, so the plan checks that they are.
 	PresumedDown []Host
 }
 
@@ -90,10 +94,12 @@ func New(managers int, daemon, bucket string) *Cluster {
 const (
 	Private     = "_private"
 	Description = "cluster.json"
-	// format is the newest version of the folder's format. Format 1 has neither User nor
-	// SystemPort. A folder in format 1 stays in that format, so that the release that created the
-	// folder can still use it. The folder is only converted once it needs Addresses or a Change,
-	// which require format 3.
+	// format is the newest version of the folder's format. Format 1 lacks the fields User and
+	// SystemPort.
+	//
+	// A folder in format 1 is left in that format for as long as possible, so that the release that
+	// created the folder can still use it. It is only converted when the cluster gets Addresses or a
+	// Change, because those fields require format 3.
 	format = 3
 )
 
@@ -180,8 +186,9 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// cluster.json may be missing just because the command that created the folder was interrupted.
-	// So only require that file if there are folders for hosts that c doesn't list.
+	// The command that creates a folder writes cluster.json last, so the file is missing if that
+	// command was interrupted. Repeating the command must work. So only require cluster.json if dir
+	// has a folder for a host that c doesn't list.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {

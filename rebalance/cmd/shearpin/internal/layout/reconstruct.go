@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// Recover returns the cluster that the hosts' folders describe, for a folder whose
-// private part is lost.
+// Recover reconstructs a cluster's description from the hosts' folders in dir. It is used when the
+// [Private] folder, which contains cluster.json, has been lost.
 func Recover(dir string) (*Cluster, error) {
 	paths, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
 	if err != nil {
@@ -47,8 +47,9 @@ func Recover(dir string) (*Cluster, error) {
 	return c, c.Check()
 }
 
-// recoverManagers completes c.Hosts from the configuration of the manager at address, and moves the
-// managers' hosts to the front.
+// recoverManagers fills in the parts of c that only a manager's configuration file records,
+// including any nodes that c.Hosts lacks. It then moves the managers' hosts to the front of
+// c.Hosts. The argument address is the address of the host that the file belongs to.
 func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	for _, n := range file.Nodes {
 		if !slices.Contains(Names(c.Hosts), n.Name) { // a machine that is down has no folder
@@ -93,7 +94,8 @@ func hostOf(addr string) string {
 	return host
 }
 
-// recoverHost reads a host's folder, and records the settings that all hosts share.
+// recoverHost returns the host that a host's folder describes. It also copies the cluster-wide
+// settings in that folder's agent.yaml into c, along with the host's additional addresses.
 func (c *Cluster) recoverHost(folder string) (Host, error) {
 	agent, err := config.LoadAgent(filepath.Join(folder, "agent.yaml"))
 	if err != nil {

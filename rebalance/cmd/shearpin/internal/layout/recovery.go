@@ -7,37 +7,45 @@ import (
 	"slices"
 )
 
-// Recovery is the first part of a [Change] in which only one manager's machine is left. That
-// machine starts a new etcd by itself, and takes the lost nodes out of the cluster. The rest is an
-// ordinary replacement.
+// Recovery describes how a [Change] begins if only one manager's machine has survived, so that etcd
+// has lost its quorum. The surviving machine starts a new etcd with itself as the only member, and
+// takes the lost nodes out of the cluster. After that, the change continues like an ordinary
+// replacement of machines.
 //
-// Three things lock the lost machines out. The engines get a new password, which stops the lost
-// machines' agents and streams. etcd gets a new CA, which stops the lost etcd members, and keeps
-// the lost managers from the store. And the cluster gets a new identity, so that agents refuse the
-// lost managers.
+// In case the lost machines come back, the recovery locks them out in three ways:
+//
+//   - The engines get a new password, so the lost machines' agents and replication streams can't
+//     log in.
+//   - etcd gets a new CA, so neither the lost etcd members nor the lost managers can connect to it.
+//   - The cluster gets a new identity, so agents refuse the lost managers.
 type Recovery struct {
 	// ID names the files that record the progress on the surviving manager's machine.
 	ID string `json:"id"`
 	// Backup is the path of a store backup on the surviving manager's machine, or empty.
 	Backup string `json:"backup,omitempty"`
-	// Rekeyed means that the folder has the new password and CA.
+	// Rekeyed means that the engines' new password and etcd's new CA have been generated in the
+	// operator's folder, so they must not be generated again.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is the number of hosts that were leaving when the recovery began. The recovery removes
-	// their nodes, but not the nodes of hosts that are retired later.
+	// Lost is the number of hosts that were in [Change].Leaving when the recovery began. The recovery
+	// itself removes the nodes of those hosts from the cluster. If the operator retires more hosts
+	// later, their nodes have to be retired in the usual way.
 	Lost int `json:"lost,omitempty"`
 }
 
-// AllLost reports whether the change is a recovery, and every host that leaves is one of the lost
-// hosts. The recovery removes those nodes itself, so no node is left to retire.
+// AllLost reports whether the change is a recovery, and no host has been retired since the recovery
+// began. In that case the recovery itself removes all the nodes that are leaving, and the plan
+// needs no separate step to retire them.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
-// DeclareLost is like [Cluster.Alter], for machines whose loss has cost etcd its quorum. It reports
-// whether the call begins a new recovery, rather than repeating one.
+// DeclareLost is like [Cluster.Alter], but for the case that so many machines are lost that etcd
+// has no quorum. It retires the hosts named in lost, and gives the change a [Recovery]. It returns
+// true if it begins a new recovery, and false if it continues one that an earlier call began.
 func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup string) (begins bool, err error) {
 	if c.Managers == 1 || (c.unfinished && c.Change.IntoEtcd) {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
-	// etcd may lose its quorum again if a new machine fails before the change is finished.
+	// An unfinished change may need a second recovery: after the first one has given the cluster a
+	// leader, a new machine may fail, and etcd may lose its quorum again.
 	again := !c.repeats(lost, hosts, 0) && Exists(dir, Private, SoleMember, Finished)
 	c.recovering = true
 	if _, err := c.Alter(dir, lost, hosts, 0); err != nil {

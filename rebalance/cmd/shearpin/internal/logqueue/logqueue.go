@@ -22,19 +22,24 @@ const (
 	flushTimeout = 10 * time.Second
 )
 
-// Writer passes lines on in order. Once its queue is full, it drops lines until the reader has
-// caught up. Its methods may be called from any goroutine. Its own goroutine ends whenever the
-// queue is empty.
+// Writer queues lines, and writes them in order to an underlying writer. Once the queue is full, it
+// drops new lines until the reader of the output has caught up. Its methods may be called from any
+// goroutine.
+//
+// A background goroutine does the writing. It only runs while there are queued lines, so a Writer
+// doesn't have to be closed.
 type Writer struct {
 	out    io.Writer
 	report func(dropped int)
 
 	mu    sync.Mutex
 	lines [][]byte
-	// queued is the size of lines, in bytes. The field taken counts the lines that have left the
-	// queue, and dropped counts those that were discarded since the last report.
+	// The field queued is the total size of w.lines, in bytes. The field taken counts the lines that
+	// have been taken from the queue to be written. The field dropped counts the lines that were
+	// discarded since the last call of w.report.
 	queued, taken, dropped int
-	// drained is closed when the goroutine ends, and is nil while there is none.
+	// drained is closed when the background goroutine has emptied the queue and exits. It is nil
+	// while that goroutine isn't running.
 	drained chan struct{}
 }
 
@@ -78,7 +83,8 @@ func (w *Writer) Flush() {
 	}
 }
 
-// await releases w.mu until the queue is empty, or the timeout is over.
+// await waits until the queue is empty, or the timeout expires. The caller must hold w.mu, which
+// await releases while it waits.
 func (w *Writer) await(timeout time.Duration) {
 	drained := w.drained
 	w.unlocked(func() {

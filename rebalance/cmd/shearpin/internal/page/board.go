@@ -45,7 +45,8 @@ func (b *board) post(at slot, value any) {
 	b.changed = make(chan struct{})
 }
 
-// keep removes the parts of all buckets that are not in buckets.
+// keep removes the page's per-bucket parts from the board, except for those of the given buckets.
+// Parts that belong to no bucket stay.
 func (b *board) keep(buckets map[string]bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -109,8 +109,9 @@ func (l *Live) enter(ctx context.Context) *session {
 		s := &session{board: newBoard(), end: end}
 		var log notableEvents
 		var broken brokenLinks
-		// Trees and replications are polled separately. They wait for agents, and must not delay
-		// the status that reports an agent as gone.
+		// Poll the status, the replications and the supervision tree in separate goroutines. The last
+		// two have to wait for the agents. If an agent hangs, they must not delay the status, which is
+		// what shows that the agent is gone.
 		s.polls.Go(func() {
 			poll(ctx, statusInterval, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.latest()) })
 		})

@@ -59,7 +59,8 @@ func (l *Live) postStatus(ctx context.Context, b *board, log *notableEvents, bro
 	b.post(slot{event: "status"}, overviewOf(status, broken))
 }
 
-// overview is the status plus its findings, but without the lists that may name every vbucket.
+// overview is the cluster's status as the page receives it. It adds a report of the problems that
+// the status reveals. It leaves out the status's lists that can have an entry for every vbucket.
 type overview struct {
 	client.Status
 	Trouble trouble.Report `json:"trouble"`
@@ -79,9 +80,10 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	return o
 }
 
-// brokenLinks tracks the replications that have failed, or were not up at the last two polls. The
-// status only reports them after a janitor run, which may take a minute, and the janitor doesn't
-// run during a maintenance window.
+// brokenLinks tracks the replications that have failed, or were not up at either of the last two
+// polls, so that the page can show them promptly. The cluster's status is too slow for that: it
+// only reports such replications after the next janitor run. That run may be a minute away, and the
+// janitor doesn't run at all during a maintenance window.
 type brokenLinks struct {
 	notUp  map[dcp.Replication]bool
 	broken atomic.Pointer[[]cluster.ReplicationRecord]

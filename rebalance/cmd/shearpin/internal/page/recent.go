@@ -11,14 +11,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Recent remembers details that the status lacks: the steps of the last moves, and the last crashes
-// with their flight recorders. Its methods never block, so publishers may call them. The zero value
-// is ready.
+// Recent remembers details for the page that the cluster's status lacks: the steps of the latest
+// vbucket moves, and the latest crashes of replications, each with the last control messages on its
+// connections. Its methods never block, so the code that publishes events may call them directly.
+// The zero value is ready to use.
 type Recent struct {
 	mu     sync.Mutex
 	moving map[vbucket]*move
 	moved  []*move
-	// over means that the rebalance has ended. After a failure, its moves may still send events.
+	// The field over is true once the rebalance has ended. The moves of a failed rebalance may still
+	// send events after that, and those events must not add new moves to the list.
 	over    bool
 	crashes []dcp.ReplicationCrashed
 }
@@ -111,8 +113,8 @@ func (r *Recent) RecordReplication(event dcp.Event) {
 // the oldest, because the rebalance is waiting for those.
 type timeline struct {
 	Moves []move `json:"moves"`
-	// Until is where the timeline ends: the current time on the manager's clock, or the end of the
-	// last move.
+	// Until is the time at which the timeline ends. While a move is in progress, it is the current
+	// time on the manager's clock. Otherwise it is the time at which the last move ended.
 	Until float64 `json:"until"`
 	// More is how many moves in progress are left out.
 	More int `json:"more"`

@@ -11,15 +11,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
-// valid is the lifetime of certificates. The certificate that browsers see has the lifetime
-// validInBrowsers, because Apple's systems refuse more than 825 days.
+// valid is the lifetime of most certificates. The control API's certificate, which browsers see,
+// has the shorter lifetime validInBrowsers, because Apple's systems refuse certificates that are
+// valid for more than 825 days.
 const (
 	valid           = 5 * 365 * 24 * time.Hour
 	validInBrowsers = 820 * 24 * time.Hour
 )
 
-// Issue creates the certificates. etcd gets a CA of its own, because it trusts every certificate
-// from its CA.
+// Issue creates the machines' certificates. Those for etcd come from a separate CA, because etcd
+// grants access to anyone who has a certificate from the CA that it trusts.
 func Issue(c *layout.Cluster, privateDir string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
 	control := transport.Pairs{

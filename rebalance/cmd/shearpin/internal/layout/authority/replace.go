@@ -20,8 +20,9 @@ import (
 
 // authority is one of a cluster's CAs.
 type authority struct {
-	// folder, inside the private folder, contains the CA's key and the certificates that the CA has
-	// issued. file is the name of the CA's certificate on the machines.
+	// The field folder is the directory that holds the CA's key and the certificates that the CA has
+	// issued, relative to the private folder. The field file is the name under which the CA's own
+	// certificate is installed on the machines.
 	folder, file string
 }
 
@@ -32,9 +33,10 @@ func authorities(c *layout.Cluster) []authority {
 	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
 }
 
-// Trusted returns the path, relative to the private folder, from which a machine's CA file is
-// copied. Normally it returns the argument usual unchanged. The path only differs while the CAs are
-// being replaced.
+// Trusted returns the source from which to copy the CA file that machines know by the name file.
+// The result is a path relative to the private folder. Normally it is the argument usual. While the
+// CAs are being replaced, it is the file in [layout.BothCAs] instead, which contains both the old
+// and the new CAs.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)
@@ -42,13 +44,14 @@ func Trusted(privateDir, file, usual string) string {
 	return usual
 }
 
-// CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a
-// machine mismatched files. Call it after changing the hosts, and before folder.Write.
+// CheckReplacement refuses a command that conflicts with an unfinished replacement of the CAs or
+// secrets. Such a command would give a machine a password or certificates that don't match those of
+// the other machines. Call it after changing the hosts in c, and before calling folder.Write.
 func CheckReplacement(c *layout.Cluster, dir string, renew bool) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	switch {
 	case len(c.Request.Added) > 0 && layout.Exists(privateDir, layout.NextSecrets):
-		// the engines may no longer accept the password that a new host would get
+		// A new host would get the old password, which the engines may no longer accept.
 		return errors.New("the secrets are being replaced: run machines replace-secrets to its end before you add a machine")
 	case !layout.Replacing(dir):
 		return nil
@@ -143,8 +146,9 @@ func makeAuthorities(c *layout.Cluster, dir string) error {
 	return os.Remove(draft)
 }
 
-// bundle concatenates the certificates in the files at paths, without duplicates. The files differ
-// if the private folder was lost during a replacement.
+// bundle concatenates the certificates in the files at paths, without duplicates. The files are
+// copies of one CA file, and normally identical. They can differ if the private folder was lost in
+// the middle of an earlier CA replacement.
 func bundle(paths []string) (all []byte, err error) {
 	for _, path := range paths {
 		rest, err := os.ReadFile(path)
@@ -199,8 +203,9 @@ func Install(c *layout.Cluster, dir string) error {
 				return err
 			}
 		}
-		// Make the deletions durable. If an old key reappeared after a power cut, it would be kept,
-		// although it doesn't match the new certificate.
+		// Make the deletions durable. folder.Write never overwrites a host's key file. So if an old key
+		// reappeared after a power cut, it would stay in place next to a new certificate that it
+		// doesn't match.
 		if err := atomicfile.SyncDir(filepath.Join(dir, h.Name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -16,11 +16,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Operators edit configurations on the machines, so neither the templates nor any folder reflect a
-// running cluster's settings. A host that joins, the heir, therefore starts from the configuration
-// files of a running machine, the donor. Keys that this release doesn't know are inherited too.
+// Operators edit the configuration files directly on the machines. So neither the templates nor the
+// operator's folder can be relied on to have a running cluster's settings. A joining host therefore
+// inherits its settings from the configuration files of a running machine. It even inherits keys
+// that this release doesn't know.
+//
+// In this package, the joining host is called the heir, and the running machine the donor.
 
-// ownKeys describe one machine, and are not inherited.
+// ownKeys are the configuration keys whose values are specific to one machine. A joining host
+// doesn't copy them from a running machine.
 var ownKeys = []string{
 	"node", "engine", "state", "store", "management.external",
 	"daemon.command", "daemon.folder", "daemon.second_password_file", "daemon.certificate", "daemon.key",
@@ -40,7 +44,8 @@ var addressKeys = []string{
 	"listen-peer-urls", "listen-client-urls", "listen-metrics-urls",
 }
 
-// listKeys are the keys whose values come from the cluster's description: see [Relist].
+// listKeys are the configuration keys that list the cluster's nodes, managers or etcd members. They
+// are updated from the cluster's description, as in [Relist], rather than merged like other keys.
 var listKeys = []string{"nodes", "managers", "etcd.endpoints", initialCluster, initialState}
 
 // Inheritance builds the configurations of a host that joins a running cluster.
@@ -48,15 +53,17 @@ type Inheritance struct {
 	// Files lists the files that inherited settings refer to. It maps each file's path on the donor
 	// to its path in the heir's /etc/shearpin.
 	Files map[string]string
-	// Notes tell the operator where the heir differs from the donor.
+	// Notes are messages for the operator. They say where the joining host's settings differ from
+	// those of the machine that it inherits from.
 	Notes []string
 
 	cluster     *layout.Cluster
 	donor, heir layout.Host
 }
 
-// NewInheritance returns the Inheritance for heir. agent is the donor's agent.yaml, which
-// identifies the donor.
+// NewInheritance returns the Inheritance for the joining host heir. The argument agent is the
+// content of agent.yaml on the donor, the running machine whose settings are inherited. The node
+// name in that file tells NewInheritance which host the donor is.
 func NewInheritance(c *layout.Cluster, heir layout.Host, agent []byte) (*Inheritance, error) {
 	var file struct{ Node string }
 	if err := yaml.Unmarshal(agent, &file); err != nil {
@@ -75,9 +82,10 @@ func NewInheritance(c *layout.Cluster, heir layout.Host, agent []byte) (*Inherit
 	return &Inheritance{Files: map[string]string{}, cluster: c, donor: known[at], heir: heir}, nil
 }
 
-// Merge returns the content of the heir's configuration file called name. inherited is the donor's
-// version of the file. own is the version in the heir's folder, in which the operator may have
-// changed settings for this machine.
+// Merge returns the content that the configuration file with the given name should have on the
+// joining host. It merges two versions of that file. The argument inherited is the version from the
+// running machine. The argument own is the version in the joining host's folder, which the operator
+// may have edited for that host.
 func (in *Inheritance) Merge(name string, inherited, own []byte) ([]byte, error) {
 	if inherited == nil {
 		if name == "cluster.yaml" {
@@ -108,11 +116,14 @@ func parse(text []byte, into *yaml.MapSlice) error {
 	return yaml.UnmarshalWithOptions(text, into, yaml.UseOrderedMap())
 }
 
-// firstLine returns the comment in which a template names its host.
+// firstLine returns the first line of a rendered template. That line is a comment that says which
+// host the file is for.
 func firstLine(text []byte) []byte { return text[:bytes.IndexByte(text, '\n')+1] }
 
-// versions holds four versions of one configuration section: the actual and the template version,
-// for both the donor and the heir.
+// versions holds the same configuration section from four sources. The fields donor and heir come
+// from the actual files of the running machine and the joining host. The fields donorDefault and
+// heirDefault are what the template generates for those two hosts, so comparing with them reveals
+// the operator's edits.
 type versions struct{ donor, donorDefault, heir, heirDefault yaml.MapSlice }
 
 func (v versions) section(key string) versions {
@@ -123,7 +134,9 @@ func (v versions) section(key string) versions {
 	return versions{of(v.donor), of(v.donorDefault), of(v.heir), of(v.heirDefault)}
 }
 
-// mergeSection returns the heir's value for each key, or nil for a key that it must not have.
+// mergeSection merges one section of a configuration file. For each key that either machine has in
+// that section, it returns the value that the joining host should get. A nil value means that the
+// key must be left out.
 func (in *Inheritance) mergeSection(file, prefix string, v versions) (merged yaml.MapSlice) {
 	for _, item := range slices.Concat(v.donor, v.heir) {
 		if !slices.ContainsFunc(merged, func(done yaml.MapItem) bool { return done.Key == item.Key }) {
@@ -163,8 +176,10 @@ func (in *Inheritance) mergeKey(file, prefix, key string, v versions) any {
 	return own
 }
 
-// translate replaces the donor's address with the heir's, in a HOST:PORT or a list of URLs. It
-// fails for any other machine-specific address.
+// translate adapts an address setting of the running machine for the joining host, by replacing the
+// former's address with the latter's. The setting is a HOST:PORT or a comma-separated list of URLs.
+// Wildcard and loopback addresses work on any machine, so they are kept. If the setting has any
+// other address, ok is false.
 func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	text, isText := addresses.(string)
 	if !isText {
@@ -184,8 +199,9 @@ func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	return strings.Join(parts, ","), true
 }
 
-// adoptFiles adds the files that setting names to in.Files, and returns the setting
-// with the heir's paths.
+// adoptFiles finds the file paths in the value of an inherited setting, and passes each one to
+// [Inheritance.adoptFile], which records the files to copy. It returns the value with those paths
+// changed to the ones on the joining host.
 func (in *Inheritance) adoptFiles(key string, setting any) any {
 	switch setting := setting.(type) {
 	case []any:
@@ -208,9 +224,13 @@ func (in *Inheritance) adoptFiles(key string, setting any) any {
 	return setting
 }
 
-// adoptFile returns the heir's path for one of the donor's files. A file from outside /etc/shearpin
-// is placed inside that directory, so that the configuration can be checked before anything is
-// installed, and a donor can't make root write to other places.
+// adoptFile takes the path of a file on the running machine, and returns the path that its copy
+// will have on the joining host, relative to /etc/shearpin. It adds the file to in.Files, unless it
+// is a CA file, key or certificate that the joining host gets from its own folder.
+//
+// A file from outside /etc/shearpin is placed in /etc/shearpin/inherited, for two reasons. It lets
+// the configuration be checked before anything is installed. And the files are installed as root,
+// so the running machine must not be able to choose an arbitrary destination.
 func (in *Inheritance) adoptFile(name string) string {
 	const home = "/etc/shearpin/"
 	absolute := path.Clean(name)

@@ -14,10 +14,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// Relist updates the list of nodes in the configuration file at path, which the operator may have
-// edited. For each name in the argument nodes, it copies the entry from the configuration in the
-// argument fresh, or removes the entry if fresh has none. If the argument managers is true, it also
-// copies the lists of managers and etcd members. All other keys keep their text.
+// Relist updates the lists of machines in the configuration file at path, without disturbing the
+// operator's edits to other keys.
+//
+// The argument fresh is a newly generated version of the same file. For each node that is named in
+// nodes, Relist copies the node's entry from that version, or removes the entry if that version has
+// none. If managers is true, Relist also copies the lists of managers and etcd members.
 func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	var want yaml.MapSlice
 	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
@@ -140,9 +142,12 @@ func replaceKey(text, key, block string) string {
 	return strings.Join(slices.Replace(lines, from, end, block), "")
 }
 
-// keptComments returns the comments inside a key, indexed by their paths in the new value. Comments
-// on a list item move or disappear with the item. The YAML library drops a comment that follows a
-// closing brace.
+// keptComments returns the YAML comments to keep when the value of the key at path is replaced. The
+// arguments from and to are the old and the new value. The result is indexed by YAML paths in the
+// new value: a comment on a list item follows the item to its new index, or is dropped if the item
+// is gone.
+//
+// A comment that follows a closing brace is always lost, because the YAML library drops it.
 func keptComments(all yaml.CommentMap, path string, from, to any) yaml.CommentMap {
 	moves := map[string]string{path + ".": path + "."}
 	old, _ := from.([]any)

@@ -17,8 +17,9 @@ import (
 //go:embed *.yaml
 var templates embed.FS
 
-// wildcardAddress returns the address for listening on all interfaces. In a cloud, the host's
-// address may not belong to any of them.
+// wildcardAddress returns the address for listening on all of a host's interfaces. Listening on the
+// host's own address would not always work: in a cloud, that address may not be assigned to any of
+// the interfaces.
 func wildcardAddress(h layout.Host, port int) string {
 	if strings.Contains(h.Address, ":") {
 		return layout.Host{Address: "::"}.At(port)

@@ -13,12 +13,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// This file contains the decisions that a plan's script can't make by itself. The running script
-// calls this program to make them: see operator/decide.sh.
+// This file contains the checks that a plan's shell script can't make by itself, because they have
+// to parse JSON or YAML. The running script pipes a machine's output into the shearpin program,
+// which calls these functions: see operator/decide.sh.
 
-// CheckNodes fails if a machine knows of a node whose name is not in names, or whose host is not in
-// addresses. An empty addresses list is not checked. answer is either the output of nodes --json,
-// or a manager's configuration, in which only the addresses are checked.
+// CheckNodes checks that the operator's folder knows every node that a machine has reported. The
+// arguments names and addresses list the hosts that the folder knows. If addresses is empty,
+// addresses are not compared.
+//
+// The argument answer is the machine's report: either the output of "shearpin nodes --json", or a
+// manager's configuration file. For a configuration file, only the addresses are compared.
 func CheckNodes(answer []byte, names, addresses []string) error {
 	const stale = "The folder is out of date, or the machine belongs to another cluster. Get a copy from whoever made the last change"
 	var listed struct{ Nodes []struct{ Name, Addr string } }

@@ -6,8 +6,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// caPlan begins the plan for one step of a CA replacement. The argument ended is the status with
-// which the script exits if the replacement is already over.
+// caPlan returns a plan with the opening steps that the three phases of a CA replacement share. The
+// argument step names the phase, and out lists the hosts to skip. If the script finds that the
+// whole replacement has already finished, it exits with the status given in ended.
 func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Plan {
 	p := &Plan{Notes: []string{note}, command: layout.CommandLine("replace-ca", step)}
 	pl.claim(p, nil, nil)
@@ -19,8 +20,12 @@ func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Pl
 	return p
 }
 
-// TrustPlan is the plan to run after folder.Trust. out and hosts come from
-// [layout.Cluster.Without], and expired from authority.Expired.
+// TrustPlan returns the plan for the first step of a CA replacement, which makes the machines trust
+// the new CAs as well as the old ones. Call folder.Trust before running it.
+//
+// The plan skips the hosts in out and works on those in hosts; [layout.Cluster.Without] returns
+// both lists. The argument expired says whether a certificate in use has expired, as reported by
+// authority.Expired.
 func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	p := pl.caPlan("trust", "1", out, "Clients keep working.")
 	managers, both := pl.ManagersAmong(hosts), privatePath(pl.dir, layout.BothCAs)
@@ -31,8 +36,9 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	for _, h := range hosts {
 		p.check("Check the CAs of "+h.Name, on(h, "require_node; check_cluster", pl.caFiles(h)).with(both), isUp(h))
 	}
-	// Skip these steps if the certificates have expired. There may then be no leading manager, and
-	// a restarted etcd member can't rejoin until the machines have switched to the new CAs.
+	// If the certificates have expired, don't depend on the managers or on etcd. There may be no
+	// leader to ask for the nodes. And a restarted etcd member can't rejoin until the machines have
+	// switched to the new CAs, so restartEtcd below must not wait for the members.
 	if !expired {
 		p.chooseManager("true", managers)
 		pl.requireNodes(p)
@@ -47,7 +53,9 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	return p
 }
 
-// SwitchPlan is the plan to run after folder.Switch, which returns outKeys.
+// SwitchPlan returns the plan for the second step of a CA replacement, which installs the new keys
+// and certificates on the given hosts, and skips those in out. Call folder.Switch first, and pass
+// its result as outKeys.
 func (pl Planner) SwitchPlan(out, hosts []layout.Host, outKeys []string) *Plan {
 	p := pl.caPlan("switch", "1", out, "Nothing restarts. Clients that don't trust the new CA yet can't connect any more.")
 	pl.requireTrust(p, "it may lack the new CAs, and would then be locked out; use --without NAME to accept this", hosts)
@@ -59,7 +67,9 @@ func (pl Planner) SwitchPlan(out, hosts []layout.Host, outKeys []string) *Plan {
 	return p
 }
 
-// DropPlan is the last step. The folder keeps both CAs until all machines have been changed.
+// DropPlan returns the plan for the last step of a CA replacement, which makes the machines stop
+// trusting the old CAs. The operator's folder keeps both the old and the new CAs until all machines
+// have been changed.
 func (pl Planner) DropPlan() *Plan {
 	p := pl.caPlan("drop", "0", nil, agentsRestart)
 	pl.requireTrust(p, "it would keep trusting the old CAs, or be locked out", pl.Hosts)
@@ -91,8 +101,9 @@ const agentsRestart = "Agents and managers restart, which delays durable writes 
 
 func (p *Plan) awaitAgents() { p.add("Wait for all agents", onManager(awaitAgents)) }
 
-// requireTrust stops the plan unless the folder has switched to the new CAs, and all these hosts
-// are up and trust them.
+// requireTrust adds checks that stop the plan unless the operator's folder has switched to the new
+// CAs, and each of the given hosts is up and trusts the new CAs. If a host is down, the error
+// message includes reason, which says why the host can't be skipped.
 func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)),
 		"shearpin machines replace-ca switch comes first.")
@@ -110,8 +121,9 @@ func (pl Planner) requireNodes(p *Plan) {
 		"The cluster is not ready. No machine has been changed.")
 }
 
-// replaceCAs returns the command that installs the CA files on h. The command marks the given
-// systemd units for a restart, and also etcd, which only reads its CAs when it starts.
+// replaceCAs returns the command that installs the CA files on h. If the files have changed, the
+// command marks the given systemd units as outdated, so that a later step restarts them. It also
+// marks the host's etcd member, if there is one, because etcd only reads its CAs when it starts.
 func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	if pl.HasEtcd(h) {
 		units = append(units, "shearpin-etcd")
@@ -119,8 +131,9 @@ func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	return on(h, `replace "`+strings.Join(units, " ")+`"`, pl.caFiles(h))
 }
 
-// restartEtcd restarts one member at a time. With awaitOthers, it first waits for all other members
-// to be healthy, except those in out.
+// restartEtcd adds the steps that restart etcd on the given managers' hosts, one at a time. If
+// awaitOthers is true, the plan waits before each restart until all other etcd members are healthy,
+// and waits once more at the end. It never waits for members on the hosts in out.
 func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers bool) {
 	if pl.Managers == 1 {
 		return
@@ -137,8 +150,9 @@ func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers 
 	}
 }
 
-// updateCopies returns the command that updates every copy in [layout.Cluster.Folders] of the files
-// in source, which is a path in the private folder.
+// updateCopies returns a command that distributes files within the operator's folder. The argument
+// source is a directory in the private folder. Each file in it overwrites the file of the same name
+// in those of [layout.Cluster.Folders] that have one.
 func (pl Planner) updateCopies(source string) Command {
 	words := []string{"update_copies", privatePath(pl.dir, source)}
 	for _, folder := range pl.Folders() {

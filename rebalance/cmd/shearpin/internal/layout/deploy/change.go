@@ -69,19 +69,24 @@ func (pl Planner) ChangePlan() *Plan {
 	return p
 }
 
-// recordReplacement adds the step that records the replacement with the managers, so that no
-// machine gets permission to reboot meanwhile. If that step fails, the plan only prints a warning:
-// releases before 1.2 keep no such record, and the cluster may be unable to store anything until
-// the replacement is done.
+// recordReplacement adds the step that tells the managers that machines are being replaced. While
+// that is on record, the managers give no machine permission to reboot.
+//
+// If the step fails, the plan prints a warning and continues, because a failure can be expected in
+// two cases. Releases before 1.2 keep no such record. And the cluster may be unable to store
+// anything until the machines have been replaced.
 func (p *Plan) recordReplacement() {
 	p.add("Keep other machines from getting permission to reboot", onManager("shearpin machines record-replacement 2> /dev/null ||",
 		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
 }
 
-// startsOver reports whether a new change has the same command line as the last finished change.
-// That can happen if the new machines reuse the names of the retired ones. The operator may not
-// want a new change at all: if the earlier command was killed in its last step, they may only mean
-// to continue it.
+// startsOver reports whether this command begins a new change with the same command line as the
+// last finished change. That is possible if the last change gave its new machines the names of the
+// retired ones.
+//
+// The operator may not intend to replace those machines again. If the earlier command was killed in
+// its last step, the operator may think that it is unfinished, and be repeating it in order to
+// continue.
 func (pl Planner) startsOver() bool { return pl.Request.Follows == pl.ChangeCommand() }
 
 func (pl Planner) checks(p *Plan, arriving []layout.Host) {
@@ -125,8 +130,9 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	for _, h := range pl.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
-	// Only the first attempt runs this check, because by a later attempt successors may have taken
-	// over the old names. Release 0.6 has no such check.
+	// Ask the manager whether it could retire the nodes, but only on the first attempt at this
+	// change. By a later attempt, the names of the retired nodes may already belong to the new nodes
+	// that replace them. Release 0.6 has no --check flag, so the check is skipped there.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old,
@@ -140,8 +146,10 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	}
 }
 
-// removeReplaced removes the retired hosts whose name or address is reused. The steps are skipped
-// once the successor has its files, because they would then remove the successor.
+// removeReplaced adds the steps that remove each retired host whose name or address is reused by a
+// new host. A repeated run skips these steps if the new host's files are already installed, because
+// the name or address would then refer to the new host, and the steps would remove that host
+// instead.
 func (pl Planner) removeReplaced(p *Plan) {
 	var later Plan
 	for _, l := range pl.Change.Leaving {
@@ -171,13 +179,15 @@ func (pl Planner) removeReplaced(p *Plan) {
 	p.Steps = append(p.Steps, later.Steps...)
 }
 
-// stillThere returns conditions that are true if the retired host is up, and no successor has taken
-// its address.
+// stillThere returns the conditions under which a step can work on a retired host: its address
+// responds, and the machine there still has the retired host's agent key. The key shows that the
+// machine hasn't been set up as a new host with the same address.
 func stillThere(l layout.Leaving) []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.Host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
 
-// isThere is like stillThere, but prints nothing, and isn't shown in the plan.
+// isThere returns the same conditions as [stillThere], in a quiet form. They don't tell the
+// operator that a machine was skipped, and they don't appear in the plan's list of steps.
 func isThere(l layout.Leaving) []Condition {
 	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.Host(), "has_key", l.Key)}}
 }
@@ -186,8 +196,9 @@ func (p *Plan) clearMachine(l layout.Leaving) {
 	p.add("Stop the services on "+l.Address+" and set its files aside", on(l.Host(), "clear_machine", l.Address), stillThere(l)...)
 }
 
-// retiredManagers returns the retired hosts that had a manager, and so may have had backup timers.
-// It returns none once the change is finished.
+// retiredManagers returns the hosts that the unfinished change retires and that ran a manager.
+// Those are the hosts that may have systemd timers for backups. If the change has finished, the
+// result is empty.
 func (pl Planner) retiredManagers() []layout.Leaving {
 	return slices.DeleteFunc(slices.Clone(pl.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !pl.IsUnfinished() })
 }
@@ -229,8 +240,9 @@ func (pl Planner) backupNotes() (notes []string) {
 	return notes
 }
 
-// moveOnlyManager moves the cluster's only manager to another host. It does so in a single step,
-// because no manager runs until the move is complete.
+// moveOnlyManager adds the step that moves the cluster's only manager, with its store, to another
+// host. Stopping the old manager, copying the store and starting the new manager are all one step,
+// because the cluster has no manager in between, and every step must leave a working cluster.
 func (pl Planner) moveOnlyManager(p *Plan) {
 	const hasStore = "test -e /var/lib/shearpin/shearpin.db"
 	var parts []string
@@ -246,7 +258,8 @@ func (pl Planner) moveOnlyManager(p *Plan) {
 			parts = append(parts, stop.guardedShell()+";", take.guardedShell()+";")
 		}
 	}
-	// The runbook's next commands need the new engine, which may still be starting.
+	// If the new host has no store, fail and refer the operator to the runbook. Wait for the new
+	// host's engine before failing: it may still be starting, and the runbook's commands need it.
 	start := on(successor, hasStore, `|| { await_engine || true; fail "`+successor.Address,
 		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; }; start shearpin`)
 	p.add("Move the only manager and its store to "+successor.Name, locally(append(parts, start.shell())...))
@@ -256,8 +269,9 @@ func removeMembers(args ...string) Command {
 	return onManager("lock; ! uses_etcd || shearpin etcd remove", strings.Join(args, " "))
 }
 
-// changeEtcd removes dead etcd members first, then adds the new members, and removes working
-// members last, to keep as many members working as possible.
+// changeEtcd adds the steps that change etcd's membership. It first removes the retired members
+// that are down, then adds the new members, and finally removes the retired members that are still
+// up. This order keeps as many members working as possible.
 func (pl Planner) changeEtcd(p *Plan) {
 	if pl.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
 		inFile := Condition{on(pl.Hosts[0], "! uses_etcd"), "the store is still in a file"}

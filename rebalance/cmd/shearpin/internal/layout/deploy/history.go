@@ -14,8 +14,10 @@ import (
 
 const compareFolder = "Check that the folder is up to date"
 
-// claim adds the step that locks the machines and checks the folder. The joining hosts may not be
-// part of the cluster yet.
+// claim adds the step that locks the machines against other operators' commands, and checks that
+// the operator's folder is up to date. The check compares the folder's history of changes with each
+// machine's. It ignores the history of a joining host that hasn't been set up yet, since that host
+// isn't part of the cluster.
 func (pl Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
 	p.require("Lock the machines, and check that the folder is up to date",
 		pl.compare("new_run;", joining, leaving), "No machine has been changed.")
@@ -50,9 +52,10 @@ func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.
 		pl.compareUnrecorded(joining, known))
 }
 
-// compareUnrecorded returns the shell code that checks the folder of a cluster with no recorded
-// history. The code compares the folder with what the managers' machines know, and with the secrets
-// on all machines.
+// compareUnrecorded returns shell code that checks whether the operator's folder is up to date, for
+// the case that the machines have no history of changes to compare it with. Instead, the code
+// compares the folder with the CAs, managers and nodes that the managers' machines know, and with
+// the secrets on all machines.
 func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	managers, cas := pl.ManagerHosts(), "ca.pem etcd-ca.pem"
 	if pl.IsUnfinished() {
@@ -90,9 +93,12 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	return text.String()
 }
 
-// begin adds the step that records the start of the change in the history, and so separates a
-// plan's checks from its changes. Machines that are leaving get the history too. An outdated copy
-// of the folder may list no other machines, and needs their history to be recognised as outdated.
+// begin adds the step that records the start of the change in the history. The steps before it only
+// make checks, and the steps after it change machines.
+//
+// The history is also sent to the machines that are being retired. Another operator's outdated copy
+// of the folder may list only those machines, and then only their history can reveal that the copy
+// is outdated.
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {
@@ -103,8 +109,9 @@ func (pl Planner) begin(p *Plan) {
 	p.add("Record that the change has begun", locally(words...))
 }
 
-// conclude adds the last step. first is the shell code that marks the change as
-// finished in the folder.
+// conclude adds the plan's last step, which records in the history that the change has finished.
+// The optional argument first is shell code to run at the start of that step, to mark the change as
+// finished in the operator's folder.
 func (pl Planner) conclude(p *Plan, first ...string) {
 	p.add("Record that the change is finished",
 		locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts))...))

@@ -72,25 +72,32 @@ type Step struct {
 type Condition struct {
 	Command
 
-	// Name is empty if the condition only serves to resume the plan, and isn't worth showing.
+	// Name describes the condition in the list of steps that the operator sees. If it is empty, the
+	// condition isn't shown. That suits conditions that only exist so that an interrupted plan can be
+	// run again.
 	Name string
 }
 
 // Command is a shell command line, and the machine on which it runs.
 type Command struct {
-	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root,
-	// and may call the functions in machine/. If On is empty, Run runs on the operator's machine,
-	// and may call those in operator/.
+	// Run is the shell command line. On says where it runs: the address of a machine, [anyManager],
+	// or "" for the operator's own machine.
+	//
+	// On a cluster's machine, the command runs as root in /etc/shearpin, and may call the shell
+	// functions in this package's directory machine/. On the operator's machine, it may call those in
+	// operator/.
 	On, Run string
-	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy
-	// in $files.
+	// Files is the path of a folder on the operator's machine, quoted for the shell. If it is set,
+	// the folder is copied to a temporary directory on the target machine, whose path the command
+	// finds in the shell variable $files.
 	Files string
-	// Heir is the name of a joining host. Setting it is like setting Files to that host's folder,
-	// except that the copy inherits the settings of the machine that [Planner.chooseDonor] has
-	// picked.
+	// Heir is the name of a joining host whose folder is copied to the target machine, as with Files.
+	// The configurations in the copy are first merged with the settings of a running machine, which
+	// [Planner.chooseDonor] has picked.
 	Heir string
-	// Input lists commands whose output is piped into Run. Run must fail if its input is
-	// incomplete. Input can't be used in a condition, with [anyManager], or together with Files.
+	// Input lists commands whose output is piped into this command. Their own failures go unnoticed
+	// in the pipeline, so this command must fail if its input is incomplete. Input can't be used in a
+	// condition, with [anyManager], or together with Files.
 	Input []Command
 }
 
@@ -100,7 +107,9 @@ const anyManager = "$manager"
 //go:embed operator machine
 var scripts embed.FS
 
-// functions concatenates the shell scripts in the folder named by side, beginning with base.sh.
+// functions returns the shell functions for one end of the ssh connection; the argument side is
+// "operator" or "machine". It concatenates the embedded scripts in the directory of that name, in
+// alphabetical order, which puts base.sh first.
 func functions(side string) string {
 	names, _ := fs.Glob(scripts, side+"/*.sh") // the pattern is valid
 	return strings.Join(layout.Texts(names, func(name string) string {
@@ -142,9 +151,10 @@ func (p *Plan) Script() string {
 	return text.String()
 }
 
-// Run carries the plan out with the system's sh and ssh. It runs [Plan.Script], so that a printed
-// plan can't behave differently. Progress goes to stderr. When ctx ends, no further step begins,
-// but the current one may still finish.
+// Run carries the plan out with the system's sh and ssh. It executes the text that [Plan.Script]
+// returns, so running a plan directly has the same effect as printing its script and running that.
+// Progress goes to stderr. When ctx ends, no further step begins, but the current one may still
+// finish.
 func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	shell := exec.CommandContext(ctx, "sh")
 	// The shell reads the script from its standard input. Redirect the input of the script's

@@ -17,8 +17,9 @@ func (pl Planner) recoverStore(args string) string {
 	return "shearpin store recover " + args + " " + strings.Join(layout.Names(pl.Survivors()), " ")
 }
 
-// ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It
-// changes nothing, and comes before folder.Write.
+// ForecastPlan returns a plan that checks that a recovery is necessary and possible, and prints
+// what the recovery would lose. The plan changes nothing. Run it before calling folder.Write, which
+// replaces the folder's password with one that the machines don't have yet.
 func (pl Planner) ForecastPlan() *Plan {
 	p, manager := &Plan{}, pl.Hosts[0]
 	p.add(compareFolder, pl.compare("", pl.Named(pl.Change.Joining), pl.Change.Leaving))
@@ -37,7 +38,8 @@ func (pl Planner) ForecastPlan() *Plan {
 	return p
 }
 
-// requireGone stops the plan if a machine still responds although it was declared lost.
+// requireGone adds checks that stop the plan if a machine that the operator has declared lost still
+// responds. The checks only run if the given conditions hold.
 func (pl Planner) requireGone(p *Plan, conditions ...Condition) {
 	remedy := "Start its services to keep its data, or else turn it off."
 	if pl.startsOver() {
@@ -50,7 +52,8 @@ func (pl Planner) requireGone(p *Plan, conditions ...Condition) {
 	}
 }
 
-// oldEtcd is the folder in which the survivor's etcd data is set aside.
+// oldEtcd returns the directory, on the surviving manager's machine, to which the recovery r moves
+// the old etcd data before it starts a new etcd.
 func oldEtcd(r *layout.Recovery) string { return etcdData + "/.lost." + r.ID }
 
 func (pl Planner) untouchedCondition() Condition {
@@ -64,8 +67,8 @@ func (pl Planner) recoverFirst(p *Plan) {
 		return
 	}
 	manager, old := pl.Hosts[0], oldEtcd(pl.Change.Recovery)
-	// New nodes may have the names of the lost ones, so the store must never be
-	// recovered a second time.
+	// A repeated run must not recover the store a second time. Recovering the store fails over the
+	// lost nodes, and by then their names may belong to new nodes.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
 		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+

@@ -23,9 +23,12 @@ type Rolling struct {
 	Force bool
 	// StoreTooNew means that no manager leads, because the installed release can't read the store.
 	StoreTooNew bool
-	// Command is the operator's command, which runs while the engine is stopped.
+	// Command is a shell command, given by the operator, to run on each machine while its engine is
+	// stopped. It may be empty.
 	Command string
-	// Reboot restarts the whole machine. InPlace keeps the node in the map meanwhile.
+	// Reboot means that the whole machine is restarted, not just its engine. InPlace means that the
+	// node stays in the vbucket maps during its restart, instead of being failed over gracefully
+	// first.
 	Reboot, InPlace bool
 	// Abandon cancels unfinished work instead of continuing it: see [Planner.AbandonPlan].
 	Abandon bool
@@ -72,43 +75,54 @@ func (r *Rolling) switches() (flags []string) {
 	return flags
 }
 
-// mark returns the name of a progress marker file. The name includes a hash of the work, so that a
-// different package or command starts over with all machines.
+// mark returns the name of the marker file that records that a stage of this restart or upgrade,
+// such as "n1.done", has been reached. The name ends with a hash of the package, the operator's
+// command and the Reboot flag. If any of those changes, the old markers no longer count, so the
+// work starts over on all machines.
 func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// owns reports whether a progress marker belongs to this work. It compares the hash in the marker's
-// name, because the same work may have been requested with a different command line.
+// owns reports whether the marker file with the given name was written by this restart or upgrade,
+// perhaps in an earlier run. It goes by the hash that [Rolling.mark] puts in the name, rather than
+// by the command line, because different command lines can request the same work.
 func (r *Rolling) owns(mark string) bool { return strings.HasSuffix(mark, r.mark("")) }
 
-// unfinishedCommand returns the command that continues the unfinished rolling work, or "".
+// unfinishedCommand returns the command line that continues an unfinished rolling restart or
+// upgrade, or "" if the folder records none.
 func unfinishedCommand(dir string) string {
 	command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")) // 0.6 doesn't write the file
 	return string(command)
 }
 
-// mayReplaceWork reports whether this work may take the place of other work that is unfinished. An
-// operator must be able to correct a command, roll back an upgrade, or abandon the work. A plain
-// restart may not replace anything.
+// mayReplaceWork reports whether r may start although a different rolling restart or upgrade is
+// unfinished, and so leave that earlier work half done. This is allowed if r has a command or a
+// package, or abandons the work: an operator must be able to correct a mistyped command, roll back
+// an upgrade, or give up. It is not allowed for a plain restart, which has no command.
 func (r *Rolling) mayReplaceWork() bool { return r.Command != "" || r.Package != "" || r.Abandon }
 
-// protectOtherWork keeps a plain restart from discarding other work that is unfinished. It adds
-// that check to the last step of p, which must be the step that fetches the progress markers.
+// protectOtherWork makes the plan p fail if r is a plain restart, and running it would leave a
+// different restart or upgrade half done: see [Rolling.mayReplaceWork]. It appends the check to the
+// last step of p, which must be the step that fetches the progress markers from the machines.
 func (r *Rolling) protectOtherWork(p *Plan) {
 	if !r.mayReplaceWork() {
 		p.Steps[len(p.Steps)-1].Run += "; refuse_to_drop_work " + advice.Word(r.repeatCommand())
 	}
 }
 
-// begunMarker returns the name of the file that marks h as possibly out of the map. The name
-// doesn't depend on the package or command, so that a mistyped command can be corrected.
+// begunMarker returns the name of the marker file that records that the restart of h has begun, so
+// that its node may currently be failed over. Unlike the names from [Rolling.mark], this name
+// doesn't depend on the package or command. So if the operator corrects a mistyped command, the new
+// run still knows which host was interrupted.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
-// remaining splits hosts into those that still need the work and those that are done. In todo, the
-// host whose work was interrupted comes first, and the hosts in [Rolling].Ailing come next. The
-// leader's host comes last, unless one of those rules applies to it, so that the leader changes
-// only once.
+// remaining splits hosts into those that still need the restart or upgrade, and those that are
+// done. It sorts todo in this order:
+//
+//  1. The host on which an earlier run was interrupted.
+//  2. The hosts with problems, which are listed in [Rolling].Ailing.
+//  3. The other hosts. Among these, the leader's host comes last, so that the leader changes only
+//     once.
 func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 	var first, last []layout.Host
 	for _, h := range hosts {
@@ -134,7 +148,7 @@ func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 	return slices.Concat(first, ailing, others), done
 }
 
-// roller builds the plan for rolling work.
+// roller builds the plan for a rolling restart or upgrade.
 type roller struct {
 	Plan
 	Rolling
@@ -180,10 +194,12 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 		}
 	}
 	end := pl.clearMarks() + "; echo All machines are done."
-	// After a forced install, there may be no leader to wait for or to report to.
+	// A forced upgrade may have installed a release that can't read the store, in which case no
+	// manager leads. So skip the steps that need a leader: the final wait, and clearing the manager's
+	// record of the restart.
 	if !r.Force {
-		// Ignore client problems in this last wait. Otherwise a problem that the work didn't cure
-		// would keep the plan from ever finishing.
+		// In this last wait, ignore problems that keep new clients from working. If the restart or
+		// upgrade hasn't cured such a problem, the plan could otherwise never finish.
 		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
 	}
@@ -191,8 +207,10 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	return &r.Plan
 }
 
-// ProgressPlan checks that the folder is up to date, and copies the machines' progress
-// markers into it. It fails if other work must be finished first.
+// ProgressPlan returns a plan that finds out how far a rolling restart or upgrade has got. The plan
+// checks that the operator's folder is up to date, and copies the machines' progress markers into
+// the folder. It fails if the requested work is a plain restart that would leave a different
+// restart or upgrade half done.
 func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	p := pl.CheckPlan()
 	p.Steps[0].Run += "; " + pl.fetchMarks().Run
@@ -200,8 +218,10 @@ func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	return p
 }
 
-// AbandonPlan brings back the node that unfinished rolling work has taken out of the map, and
-// discards the record of that work. It undoes nothing on the machines that are done.
+// AbandonPlan returns a plan that gives up an unfinished rolling restart or upgrade. If a node's
+// restart was interrupted, the plan starts its engine, adds the node back and rebalances. It then
+// deletes the record of the progress. It undoes nothing on machines that were already restarted or
+// upgraded.
 func (pl Planner) AbandonPlan(work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: pl.dir}
 	pl.claim(&r.Plan, nil, nil)
@@ -224,8 +244,10 @@ func (pl Planner) clearMarks() string {
 	return "clear_marks " + strings.Join(layout.Texts(pl.Hosts, func(h layout.Host) string { return h.Address }), " ")
 }
 
-// checkOrder stops a plan that was built from outdated progress markers. Such a plan would skip a
-// machine, or wait for a node that only a later step brings back.
+// checkOrder adds a step that stops the plan if another run has changed the progress markers since
+// the lists todo and done were computed. The plan might otherwise skip a machine that isn't done.
+// Or it might wait for a node that the other run has left failed over, and that only a later step
+// would add back.
 func (r *roller) checkOrder(todo, done []layout.Host) {
 	isDone := func(h layout.Host) string { return "test -e " + r.path(r.mark(h.Name+".done")) }
 	tests := layout.Texts(done, isDone)
@@ -244,9 +266,9 @@ func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
-		// Ignore existing client problems. An upgrade restarts no engine, so it can't make things
-		// worse for those clients. If the plan waited for such a problem to go away, the problem
-		// could also prevent a rollback.
+		// If nodes already have problems, don't wait until new clients can work. An upgrade restarts no
+		// engine, so it can't make things worse for clients. Waiting could also block an upgrade that
+		// is meant to roll back a faulty release.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}
@@ -266,8 +288,9 @@ func (r *roller) restart(h layout.Host) {
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart(h)
 	r.settle("--turn "+h.Name, before, r.lacks(begunMarker(h)))
-	// A resumed run doesn't wait for the cluster to settle, because this node may be out of the
-	// map. So the next step checks the cluster again.
+	// A run that resumes this host's restart skips the wait above, because the node may be failed
+	// over, and the cluster would then never settle. So the next step, which a resumed run doesn't
+	// skip, checks the cluster again.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers --turn "+h.Name)+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
@@ -287,13 +310,15 @@ func (r *roller) restart(h layout.Host) {
 	} else {
 		r.add(h.Name+": restart the engine", locally(r.set(h, restarted), "'skip_handover; systemctl restart shearpin-engine'"), before)
 	}
-	// Even a node that restarts in place may have been failed over, automatically.
+	// Add the node back even after a restart in place. The plan hasn't failed the node over then, but
+	// the manager may have done so automatically while the engine was down.
 	r.add(h.Name+": add it back", locally(r.addBack(h)), after)
 	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begunMarker(h))+";", r.set(h, done)), after)
 }
 
-// recordRestart returns the command that records the unfinished restart with the manager, so that
-// the status shows it. The record leaves out the text of the operator's command.
+// recordRestart returns the command that tells the manager that a rolling restart is in progress,
+// so that the cluster's status shows it. The manager is told whether the operator has given a
+// command to run on each machine, but not the text of that command.
 func (r *roller) recordRestart(h layout.Host) string {
 	words := []string{"machines record-restart --unfinished"}
 	if r.Command != "" {
@@ -305,10 +330,13 @@ func (r *roller) recordRestart(h layout.Host) string {
 	return r.shearpin(strings.Join(append(words, r.switches()...), " "))
 }
 
-// recordEnd returns the command that clears the manager's record of a rolling restart. It must run
-// before the progress markers are removed. Otherwise an interruption would leave the record without
-// the markers, and repeating the work would restart all machines again. An upgrade runs it too,
-// because the upgrade may have replaced an unfinished restart.
+// recordEnd returns the command that tells the manager that no rolling restart is in progress any
+// more. An upgrade runs it too, because the upgrade may have superseded an unfinished restart.
+//
+// The command must run before the plan deletes the marker files that say which machines are done.
+// In the opposite order, an interruption could leave the manager reporting an unfinished restart
+// when the markers are already gone. Repeating the restart in order to finish it would then restart
+// all machines again.
 func (r *roller) recordEnd() string { return r.shearpin("machines record-restart") }
 
 func (r *roller) addBack(h layout.Host) string {
@@ -320,8 +348,8 @@ func (r *roller) rebalanceWhenUp() string {
 	return r.wait("--idle --up") + "; confirm_lock; " + r.shearpin("rebalance")
 }
 
-// settle adds a step that waits for a settled cluster. The argument excuse is a flag that says
-// which problems don't count.
+// settle adds a step that waits until the cluster has settled. The argument excuse holds additional
+// flags for "shearpin wait", such as --ignore-clients, that say which problems not to wait for.
 func (r *roller) settle(excuse string, conditions ...Condition) {
 	flags := "--settled"
 	if r.Package != "" {
@@ -345,8 +373,9 @@ func (r *roller) set(h layout.Host, mark string) string {
 	return "mark " + h.Name + " " + h.Address + " " + mark
 }
 
-// forget removes the markers that other rolling work has left for h, because the current work may
-// undo that work, as a rollback does.
+// forget returns the command that deletes the markers which say that h has been restarted or is
+// done, whichever restart or upgrade wrote them. The work that is about to begin on h may undo the
+// earlier work, as a rollback does, and those markers would then be wrong.
 func (r *roller) forget(h layout.Host) string {
 	return "rm -f " + r.path(h.Name+".done.*") + " " + r.path(h.Name+".restarted.*")
 }

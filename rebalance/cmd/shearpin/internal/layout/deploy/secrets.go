@@ -6,7 +6,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// SecretsPlan installs the secrets from folder.NewSecrets.
+// SecretsPlan returns the plan that installs a new password and new tokens on the machines.
+// Generate them first, by calling folder.NewSecrets.
 func (pl Planner) SecretsPlan() *Plan {
 	p, next := &Plan{
 		Notes: []string{agentsRestart, "The old tokens stop working."}, command: layout.CommandLine("replace-secrets"),
@@ -18,7 +19,8 @@ func (pl Planner) SecretsPlan() *Plan {
 	for _, h := range pl.Hosts {
 		p.check("Check the configuration of "+h.Name, on(h, "require_node; check_password"))
 	}
-	// after an interruption, only some machines have the leader's token
+	// Pick a machine whose token the leader accepts. If an earlier run was interrupted, some machines
+	// have the new token and others still have the old one.
 	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", pl.ManagerHosts())
 	pl.requireNodes(p)
 	p.awaitAgents()

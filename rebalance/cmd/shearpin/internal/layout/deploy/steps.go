@@ -26,7 +26,8 @@ func withFiles(dir string, h layout.Host, words ...string) Command {
 	return on(h, words...).with(hostFolder(h, dir))
 }
 
-// withInherited is like [withFiles] for a host that joins a running cluster.
+// withInherited is like [withFiles], but for a host that joins a running cluster. The
+// configurations in the copied folder are first merged with the settings of a running machine.
 func withInherited(h layout.Host, words ...string) Command {
 	command := on(h, words...)
 	command.Heir = h.Name
@@ -84,8 +85,9 @@ func (p *Plan) requireUp(reason string, hosts ...layout.Host) {
 	}
 }
 
-// chooseManager picks the machine for [onManager]: the first of managers on which the shell command
-// in test succeeds.
+// chooseManager adds a step that picks the machine on which later [onManager] commands run. The
+// step tries the shell command test on each of the given hosts in turn, and picks the first host on
+// which it succeeds.
 func (p *Plan) chooseManager(test string, managers []layout.Host) {
 	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
@@ -144,8 +146,9 @@ func (pl Planner) listNodes(p *Plan, nodes []string) {
 	}
 }
 
-// StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces
-// the certificates of the renewed ones.
+// StartPlan returns the plan that sets up and starts the hosts in added. Those hosts either form a
+// new cluster, or join an existing one as nodes without a manager. The plan also installs new
+// certificates on the hosts in renewed.
 func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 	p := &Plan{command: layout.CommandLine("add", layout.Arguments(added)...)}
 	if len(added) == 0 {
@@ -171,8 +174,9 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	// Require that the machine of an existing manager responds. A response from a new, unused
-	// machine isn't enough, because that machine can't confirm that the folder is up to date.
+	// When hosts join an existing cluster, make sure that the machine of an existing manager
+	// responds. The earlier check that the folder is up to date passes as soon as any machine
+	// responds, but a new, unused machine knows nothing that it could compare the folder with.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

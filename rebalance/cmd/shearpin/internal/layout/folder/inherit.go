@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 )
 
-// retiredManagers is the file with the certificates of replaced managers. No setting
-// names this file.
+// retiredManagers is the name of the file with the certificates of replaced managers. No
+// configuration key refers to this file, so [Inherit] has to copy it explicitly.
 const retiredManagers = "retired-managers.pem"
 
 // Heir holds the files for a host that joins a running cluster: the files in the host's folder,
@@ -23,8 +23,9 @@ type Heir struct {
 	own, donor tree
 }
 
-// Inherit merges a host's folder with an archive of a running machine's configurations. The folder
-// doesn't change.
+// Inherit builds the files for the named host, which is joining the cluster. It merges the files in
+// the host's folder with the argument archive, a tar archive of a running machine's configuration
+// files. The result is only in memory: nothing in dir changes.
 func Inherit(c *layout.Cluster, dir, name string, archive []byte) (*Heir, error) {
 	hosts := c.Named([]string{name})
 	if len(hosts) == 0 {

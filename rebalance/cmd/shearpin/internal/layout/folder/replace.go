@@ -29,8 +29,11 @@ func Trust(c *layout.Cluster, dir string) error {
 	return errors.Join(WriteAccess(dir), c.Store(privateDir))
 }
 
-// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes
-// the keys of the old CAs. It returns the [layout.AgentKey] of each host in out.
+// Switch prepares the folder for the second step of a CA replacement. It replaces the old CAs,
+// including their keys, with the new ones, and issues new keys and certificates for all hosts.
+//
+// The argument out lists the hosts that the step is going to skip. Switch returns the
+// [layout.AgentKey] of each of them, so that the plan can record which hosts haven't switched.
 func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string, err error) {
 	if layout.AwaitsSwitch(dir) {
 		if err := authority.Install(c, dir); err != nil {
@@ -99,8 +102,9 @@ func NewSecrets(c *layout.Cluster, dir string) error {
 	return WriteAccess(dir)
 }
 
-// restoreSecrets copies missing secrets from the first manager's folder to the private folder.
-// Earlier releases had no token for Prometheus.
+// restoreSecrets copies any secrets that the private folder lacks from the first manager's folder.
+// It is not an error if the token for Prometheus is missing there too, because earlier releases
+// didn't create that token.
 func restoreSecrets(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	if err := atomicfile.MkdirAll(privateDir, 0o700); err != nil {

@@ -72,7 +72,9 @@ func readTree(dir string) (tree, error) {
 	return t, nil
 }
 
-// isScratch reports whether a path belongs to one operator's commands, rather than to the cluster.
+// isScratch reports whether a path in the cluster's folder holds local working files, such as undo
+// snapshots, progress markers or store backups. Those files don't describe the cluster, so a [tree]
+// leaves them out.
 func isScratch(name string) bool {
 	name, inside := strings.CutPrefix(name, layout.Private+"/")
 	first, _, _ := strings.Cut(name, ".")
@@ -129,8 +131,10 @@ func readArchive(packed []byte) (tree, error) {
 	}
 }
 
-// replace changes the contents of dir from old to t. It writes the history last, so that after an
-// interruption the folder still counts as outdated.
+// replace makes the files in dir match t. The argument old must be the current contents of dir.
+//
+// It writes the history file last, because that file determines whether the folder counts as up to
+// date. If replace is interrupted, the half-updated folder therefore still counts as outdated.
 func (t tree) replace(dir string, old tree) error {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
 	const last = layout.Private + "/" + layout.History

@@ -13,21 +13,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// undo, in the private folder, contains snapshots of the cluster's folder from before it was
-// prepared for a plan. The plan deletes them before it changes a machine. The snapshots are tar
-// archives, and were added in 0.7.
+// undo is the directory, inside the private folder, that holds snapshots of the cluster's folder as
+// tar archives. A command takes a snapshot before it edits the folder for a plan, so that the edits
+// can be undone. The plan deletes the snapshots just before it changes the first machine, which
+// makes the edits final. Snapshots were added in 0.7.
 const undo = "undo"
 
 // Snapshot names a copy of the cluster's folder in the undo directory.
 type Snapshot string
 
 const (
-	// BeforeCommand is the folder as it was before a command. It is restored as soon as the command
-	// has ended or, if the command was killed, by the next command.
+	// BeforeCommand is the folder as it was before the current command. If this snapshot still exists
+	// when the command ends, no machine has been changed, and the command restores the snapshot. If
+	// the command is killed, the next command restores it.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is the folder as it was before scripts were printed that have not changed any
-	// machine yet. If there are several such scripts, the snapshot dates from before the earliest.
-	// It is only restored on request.
+	// BeforeScripts is the folder as it was before a command that printed its script instead of
+	// running it. The snapshot exists until a script begins to change machines. If several scripts
+	// are printed in that time, it dates from before the first of them. It is only restored if the
+	// operator runs "shearpin machines cancel".
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
@@ -53,8 +56,10 @@ func TakeSnapshot(dir string) error {
 		layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
 }
 
-// KeepForScript keeps a command's changes to the folder after the command has ended, because its
-// printed script needs them.
+// KeepForScript keeps the current command's edits to the folder from being undone when the command
+// ends. A command calls it when it prints a script, because the script will need the edited folder.
+// The snapshot [BeforeCommand] becomes [BeforeScripts], or is deleted if that snapshot already
+// exists.
 func KeepForScript(dir string) error {
 	switch {
 	case !BeforeCommand.Exists(dir):
@@ -93,10 +98,15 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory copies new history lines from the current folder (the argument now) into the snapshot
-// t. This matters if a plan has stopped while it was recording its start: some machines may already
-// have the plan's line, so the restored folder must keep that line. The snapshot's last line is
-// then appended again, because the last line determines whether a change is unfinished.
+// keepHistory prepares the snapshot t for being restored, by copying into it any history lines that
+// the current folder, the argument now, has gained since.
+//
+// The folder has such a line if a plan stopped while it was recording its start. Some machines may
+// already have received the line, and a folder without it would count as outdated.
+//
+// The last line of a history determines whether a change is unfinished, and the stopped plan must
+// not count as an unfinished change. So keepHistory then appends the snapshot's original last line
+// again.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {

@@ -19,13 +19,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Along with its history, each machine keeps a copy of the folder, from which an outdated folder
-// can be updated. The copy is encrypted with a key that is derived from the CA's key and the
-// engines' password. So it can't be decrypted by the machine itself, or with a folder whose secrets
-// have since been replaced.
+// Each machine keeps a copy of the operator's folder, next to its history of changes. An operator
+// whose own folder is outdated can update it from that copy.
+//
+// The copy is encrypted with a key that is derived from the CA's private key and the engines'
+// password. The machine can't decrypt the copy, because it doesn't have the CA's key. Nor can an
+// operator whose folder dates from before the CA or the password was replaced.
 
-// outdated, in the private folder, keeps the files that an update has replaced, because they may
-// contain the operator's edits, or the only copy of a machine's keys.
+// outdated is the directory, inside the private folder, in which [Update] saves the old versions of
+// the files that it replaces. They may contain the operator's edits, or the only copy of a
+// machine's keys.
 const outdated = "outdated"
 
 // sealFormat is the header of an encrypted copy, and identifies its format.
@@ -97,9 +100,13 @@ func readRecords(c *layout.Cluster, fetched string) (records []record, err error
 	return records, nil
 }
 
-// Update updates the folder dir to the newest record that has been fetched from the machines. It
-// returns a description of that record's change, or "" if the folder is already up to date. If the
-// machines' histories have diverged, from must name the machine to follow.
+// Update brings the operator's folder dir up to date. The directory fetched contains what was
+// fetched from each machine: its history of changes, and its encrypted copy of the folder. Update
+// uses the copy from the machine with the newest history. If the histories have diverged, the
+// argument from must name the machine to use.
+//
+// Update returns a description of the last change in that history, or "" if the folder was already
+// up to date.
 func Update(c *layout.Cluster, dir, fetched, from string) (change string, err error) {
 	records, err := readRecords(c, fetched)
 	if err != nil {
@@ -127,9 +134,10 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// The changes that only the other machines know of are overruled, but their lines stay in the
-	// history. Put those lines at the start, because the last line determines whether a change is
-	// unfinished.
+	// If the histories have diverged, other machines know of changes that the chosen machine doesn't.
+	// Those changes are discarded, but their lines are added to the history, or the folder would
+	// still count as outdated. Put them at the start, because the last line determines whether a
+	// change is unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)
@@ -159,10 +167,13 @@ func (r record) open(with tree) (tree, error) {
 	return unpack(packed)
 }
 
-// Outdated returns the directory with the files that updates have replaced.
+// Outdated returns the directory in which [Update] saves the old versions of the files that it
+// replaces in the folder dir.
 func Outdated(dir string) string { return filepath.Join(dir, layout.Private, outdated) }
 
-// keepEdits saves the files that an update replaces.
+// keepEdits saves each file of the tree old that differs in the tree fresh, or is missing from it.
+// It writes them to the [Outdated] directory, so that an update doesn't destroy the operator's
+// edits.
 func keepEdits(dir string, old, fresh tree) error {
 	for name, e := range old {
 		if e.mode.IsDir() || bytes.Equal(e.content, fresh[name].content) {

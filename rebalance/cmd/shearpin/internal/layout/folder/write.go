@@ -21,10 +21,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// clearRetired removes the keys and folders of retired hosts, so that a successor with the same
-// name gets new keys. It writes cluster.json both before and after the removal. The first write
-// ensures that an interruption can't leave a listed host without keys. The second ensures that a
-// later call won't delete the successor's keys.
+// clearRetired deletes the keys of retired hosts and moves their folders away, so that a new host
+// with the same name gets new keys.
+//
+// For each host, it writes cluster.json twice. The write before the deletion records that the host
+// is retired; otherwise an interruption could leave cluster.json listing a host that has no keys.
+// The write afterwards records that the keys are gone; otherwise a later call would delete the keys
+// of the new host with that name.
 func clearRetired(c *layout.Cluster, dir string) error {
 	if c.Change == nil {
 		return nil
