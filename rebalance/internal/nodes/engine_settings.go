@@ -30,9 +30,10 @@ func (r Running) hasKindOf(config cluster.BucketConfig) bool {
 	return r.storage.kind == "" || r.storage.kind == storageOf(config).kind
 }
 
-// KeepSettings takes the requested settings of a new bucket, in the argument asked. If the bucket
-// already exists on any of the nodes, KeepSettings completes the requested settings with the
-// settings that the bucket has there.
+// KeepSettings returns the settings for a new bucket that may already exist on some of the given
+// nodes. It starts from the settings that the user has requested, which are passed in the parameter
+// asked. It fills in the unspecified ones with the values that the bucket already has on those
+// nodes.
 func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
 		engine, err := RunningOn(ctx, c.send, c.limits.Query, node, asked.Name)
@@ -73,9 +74,9 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	running := c.reported.on(bucket, doc.Servers)
-	// Store the bucket's kind first, and the other settings in a second step. A standby with an
-	// older release can prevent the other settings from being stored, but that mustn't prevent the
-	// kind from being stored.
+	// Store the bucket's kind first, and its other settings in a second write. The store may refuse
+	// the other settings, because a standby manager of an older release would ignore them. With
+	// separate writes, the kind is stored even then.
 	steps := []func(cluster.BucketConfig) cluster.BucketConfig{
 		func(b cluster.BucketConfig) cluster.BucketConfig { return learnKind(running, len(doc.Servers), b) },
 		func(b cluster.BucketConfig) cluster.BucketConfig {
@@ -110,9 +111,11 @@ func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []stri
 	return settings.CheckChoice(before, after, ReportsOf(c.reported.on(after.Name, servers), after))
 }
 
-// Correct applies the stored settings to a node, except for the quota. The argument edited contains
-// the settings that have just been changed. Like [Creator.WithConfig], it reads the store while it
-// holds the bucket's lock for the node.
+// Correct applies a bucket's stored settings, except for the quota, to the engine of a node. If it
+// is called for an edit, the last parameter lists the settings that the edit has changed.
+//
+// Correct reads the store while it holds the bucket's lock for the node, as [Creator.WithConfig]
+// does, so that older settings never overwrite newer ones on that node.
 func (c *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()

@@ -26,9 +26,12 @@ import (
 )
 
 // Two addresses can lead to the same KV engine, and two managers might use the same engine. To
-// detect both cases, the manager gives each engine an identity. It stores that identity on the
-// engine, inside the list of nodes that the engine sends to clients that have selected no bucket.
-// An engine forgets that list when it restarts, and is then given a new identity.
+// detect both cases, the manager gives each engine an identity, which consists of a UUID for the
+// engine and the UUID and name of the cluster.
+//
+// The identity is stored on the engine itself. Every engine keeps a list of the cluster's nodes,
+// for clients that haven't selected a bucket, and the manager adds the identity to that list. An
+// engine forgets the list when it restarts, so a restarted engine gets a new identity.
 
 // identityKey is the store's key for the cluster's identity.
 const identityKey = "identity"
@@ -41,10 +44,13 @@ const identityKey = "identity"
 // cluster, and leaves them alone until the next adoption takes them over.
 type knownIdentity struct {
 	cluster.ClusterIdentity
-	// Former are the UUIDs of clusters whose engines were taken over by an adoption, and
-	// FormerNodes are the members at that time. A member that did not answer during the adoption
-	// still has its old UUID. On any other node, such a UUID means that the old cluster is still in
-	// use.
+	// An adoption takes over the members' engines, and gives them a new cluster UUID. Former lists
+	// the cluster UUIDs that the engines had before, and FormerNodes lists the members at the time of
+	// the adoption.
+	//
+	// A member that did not answer during the adoption still has its old cluster UUID, so a UUID from
+	// Former is accepted on the nodes in FormerNodes. On any other node, such a UUID means that the
+	// old cluster is still in use.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -69,9 +75,10 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// The field leaving is used during an adoption. It maps a node to the other cluster that the
-	// node's remote agent belongs to, and is allowed to leave in order to join ours. An entry is
-	// kept until the adoption is complete.
+	// The map leaving is used during an adoption, for remote agents that still belong to another
+	// cluster. Its key is the name of the agent's node. Its value is the UUID of the cluster that the
+	// agent is allowed to leave in order to join ours. An entry is kept until the adoption is
+	// complete.
 	leaving map[string]string
 }
 
@@ -149,9 +156,9 @@ func (e *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []clus
 	return slices.DeleteFunc(slices.Clone(nodes), func(node cluster.Node) bool { return !given[node.Name] })
 }
 
-// Identify asks one engine for its identity, and records the answer for [Engines.problem]. The
-// result named given is true if the engine had no identity, and was assigned one. Identify returns
-// an error if the engine did not answer.
+// Identify asks a node's engine for its identity, and records the answer for [Engines.problem]. If
+// the engine has no identity yet, Identify assigns one and returns true. It returns an error if the
+// engine does not answer.
 func (e *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
 	return e.identify(ctx, node, false)
 }
@@ -172,8 +179,8 @@ func (e *Engines) RefuseForeign(ctx context.Context, node string) error {
 	})
 }
 
-// identify is like [Engines.Identify]. But if the argument claim is set, it also takes over an
-// engine that belongs to another cluster.
+// identify implements [Engines.Identify]. If claim is true, it also takes over an engine that
+// belongs to another cluster, unless Couchbase Server manages that engine.
 func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	err = e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
 		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: list.IsPublished(), standalone: list.Standalone}
@@ -387,8 +394,8 @@ func (e *Engines) takeOverAgent(ctx context.Context, name string) {
 	}
 }
 
-// Former returns the clusters that a node was taken over from. Its agent may still
-// belong to one of them.
+// Former returns the UUIDs of the clusters that a node may have belonged to before an adoption made
+// it part of this cluster. The node's agent may still belong to one of those clusters.
 func (e *Engines) Former(node string) (clusters []string) {
 	if mine := e.Identity.Load(); slices.Contains(mine.FormerNodes, node) {
 		clusters = slices.Clone(mine.Former)
@@ -402,8 +409,10 @@ func (e *Engines) Former(node string) (clusters []string) {
 }
 
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If
-// the engine does not answer, the node is accepted, and these checks are made later. The argument
-// named also is a further check, which is only called for a node that has passed the others.
+// the node passes these checks, CheckNew calls the function in its last parameter, which may refuse
+// the node for other reasons.
+//
+// If the engine does not answer, the node is accepted, and the engine's identity is checked later.
 func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
 	members := slices.Concat(e.members.ByMembership())
 	for _, known := range members {

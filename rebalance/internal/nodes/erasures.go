@@ -43,8 +43,10 @@ func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 }
 
 // bucketRecords are the prefixes of the store keys that are deleted with a bucket. In a key, the
-// bucket's name follows the prefix. The key of the bucket's settings is not among them: see
-// [Configs.NewDirectory].
+// bucket's name follows the prefix.
+//
+// The key of the bucket's settings is not deleted. It keeps the deleted bucket's UUID, from which
+// [Configs.NewDirectory] derives a fresh directory for the next bucket with the same name.
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
 // Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the
@@ -115,7 +117,9 @@ func logResumed(log *slog.Logger, erasure store.Erasure) {
 // newer than the store's. In any other case the pending erasure is cancelled, and no documents are
 // deleted.
 
-// errErasureInDoubt keeps an erasure pending until [Staleness.checkErasures] has succeeded.
+// errErasureInDoubt is the reason for postponing a flush or deletion on a node while the store may
+// be outdated. The node's copies are left alone until [Staleness.checkErasures] has found out
+// whether they still have to be erased.
 var errErasureInDoubt = errors.New("the bucket's other nodes have not yet confirmed that the store is current")
 
 // mayErase returns an error if a node's copies of a bucket must not be erased now.
@@ -129,9 +133,15 @@ func (n *Nodes) mayErase(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// DoubtErasures is for a bucket whose stored map the nodes haven't confirmed yet. It suspends the
-// bucket's pending erasures until all nodes have answered. If the bucket has no witness, it cancels
-// the erasures at once. It must be called before [Nodes.ResumeErasures].
+// DoubtErasures suspends a bucket's pending erasures, that is, the flushes and deletions that some
+// nodes have yet to carry out. It is for a bucket whose stored map the nodes haven't confirmed yet,
+// so the store may be outdated, and the erasures may long be complete.
+//
+// The erasures stay suspended until all nodes have answered. Only a server without a pending
+// erasure can show that they are still due. If the bucket has no such server, DoubtErasures cancels
+// them at once.
+//
+// It must be called before [Nodes.ResumeErasures].
 func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil || len(pending) == 0 {
@@ -144,9 +154,12 @@ func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// CancelErasures drops the pending erasures of a bucket that is being adopted. Its witnesses can't
-// be trusted then: they may have missed the latest map, and writes to an older store can raise its
-// revision above that of their maps.
+// CancelErasures drops the pending flushes and deletions of a bucket that is being adopted.
+//
+// Normally [Staleness.checkErasures] decides whether they are still due, by checking that the
+// bucket's other servers have no newer map than the store. That check can't be trusted during an
+// adoption. Those servers may have missed the latest map, and writes to an outdated store can raise
+// its revision above that of their maps.
 func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
 	if err := s.eraser.Forget(ctx, bucket); err != nil {
 		return err
@@ -155,8 +168,10 @@ func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// checkErasures drops a bucket's erasures unless the witnesses show that they are still due. If a
-// witness doesn't answer, it fails and drops nothing.
+// checkErasures decides whether a bucket's pending flushes and deletions are still due, and drops
+// them if they may not be. It asks the witnesses, which are the bucket's servers that have nothing
+// to erase: see [Staleness.confirmedBy]. If a witness doesn't answer, checkErasures fails and drops
+// nothing.
 func (s *Staleness) checkErasures(ctx context.Context, bucket string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil {
@@ -181,8 +196,9 @@ func (s *Staleness) checkErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// pendingErasures returns a bucket's erasures and their witnesses. A bucket that isn't in the store
-// has no witnesses.
+// pendingErasures returns the flushes and deletions of a bucket that some nodes have yet to carry
+// out. It also returns the witnesses: the bucket's servers that have nothing to erase. A bucket
+// that isn't in the store has no witnesses.
 func (s *Staleness) pendingErasures(ctx context.Context, bucket string) (pending []store.Erasure, witnesses []string, err error) {
 	all, err := s.buckets.Erasures(ctx)
 	if err != nil {
@@ -198,7 +214,9 @@ func (s *Staleness) pendingErasures(ctx context.Context, bucket string) (pending
 	return pending, witnesses, catalog.IgnoreNotFound(err)
 }
 
-// confirmedBy reports whether there are witnesses, and each of them has a map from this store.
+// confirmedBy reports whether the given servers of a bucket confirm that the store is up to date.
+// They do if each of them has a map of the bucket, and that map is no newer than the store's. An
+// empty list of servers confirms nothing.
 func (s *Staleness) confirmedBy(ctx context.Context, bucket string, witnesses []string) (bool, error) {
 	if len(witnesses) == 0 {
 		return false, nil

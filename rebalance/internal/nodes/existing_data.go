@@ -36,8 +36,9 @@ func (c *Creator) ExistingData(ctx context.Context, nodes []string, config clust
 			}
 		}
 	}
-	// The last vbuckets may only be missing because they were on nodes that are gone. That is
-	// plausible if there are gaps among the lower vbuckets too.
+	// The files may suggest fewer vbuckets than the bucket really had, because its highest vbuckets
+	// were on nodes that are gone. Accept that explanation if some of the lower vbuckets are missing
+	// too, and the highest one found is in the upper half of the requested range.
 	isPartial := len(found) < size && config.VBuckets/2 < size && size < config.VBuckets
 	if len(used) == 0 || size == config.VBuckets || isPartial {
 		return used, nil

@@ -30,10 +30,11 @@ type Purpose struct {
 	twoNames bool
 	// store says how sure we must be that the store is up to date.
 	store storeRule
-	// The field left says what to do about copies that are left over from a flush or a deletion.
+	// left says what to do if the node still has copies that a flush or a deletion of the bucket
+	// should have erased.
 	left leftRule
-	// stranger means that the node must not have served another bucket with the same name while it
-	// was away.
+	// stranger enables one more check: the node is refused if, while it was disconnected, it has
+	// served a different bucket with the same name. See [Staleness.RefuseStrangers].
 	stranger bool
 }
 
@@ -44,12 +45,15 @@ var (
 	Survey = Purpose{engine: unlessForeign, up: true}
 	// Adopt reads the state of nodes that may still belong to another cluster.
 	Adopt = Purpose{}
-	// Publish is for the publisher, which checks the node itself: see [Guard.ForPublisher].
+	// Publish is the purpose of the commands that send maps and other configurations to nodes. It has
+	// no checks, because the publisher makes its own before it sends anything: see
+	// [Guard.ForPublisher].
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust changes the memory usage at which a cache begins to free memory. That change may
-	// delete documents, so it needs the same checks as Erase.
+	// Adjust is the purpose of changing the memory usage at which a cache bucket begins to free
+	// memory. A cache frees memory by deleting documents, so the change needs the same checks as
+	// Erase.
 	Adjust = Erase
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
@@ -59,7 +63,8 @@ var (
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
 	// Erase deletes the documents of a flushed or deleted bucket, or unloads a bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
-	// demote sets copies to the dead state after other nodes have taken over their vbuckets.
+	// demote is the purpose of setting a node's active copies to the dead state, after other nodes
+	// have become active for those vbuckets.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}
 	// demoteBeside is like demote, but for a command that goes through the node's agent. The agent
 	// keeps trying while the engine does not answer.
@@ -71,19 +76,22 @@ var (
 	// Leave removes our identity from the engine of a former member.
 	Leave = Purpose{engine: unlessForeign}
 
-	// Configure changes a bucket's settings, in the store or on a node.
+	// Configure is the purpose of changing a bucket's settings, in the store or on a node.
 	Configure = Purpose{store: unlessNewer}
-	// whileHeld is for the few commands that a held bucket may get.
+	// whileHeld has no checks. It is the purpose of the few commands that are allowed even while a
+	// bucket is on hold because the store may be outdated. See gate_commands.go.
 	whileHeld = Purpose{}
 
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
-	// changeCopies is for the bucket worker's other commands. The engine was checked when the epoch
-	// began.
+	// changeCopies is the purpose of all commands to a bucket worker except Prepare and
+	// EndReplications. It doesn't check the engine's identity, because that was checked for the
+	// Prepare command that began the epoch.
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
-	// publishElse publishes anything but a bucket's map.
+	// publishElse is the purpose of the publisher's work on a node other than sending a bucket's map,
+	// such as reading the node's collections manifest.
 	publishElse = Purpose{engine: unlessForeign, twoNames: true}
 )
 
@@ -126,19 +134,23 @@ const (
 
 // nodeFacts is what the manager knows about a node, and about one bucket on that node.
 type nodeFacts struct {
-	// down is why the node can't be expected to answer.
+	// down is set if the node is down, and says why.
 	down error
-	// The field engine says why the KV engine is not exclusively ours. The field store says why the
-	// store can't be trusted. The field left has the flush or deletion that the node has yet to
-	// carry out. The field stranger identifies another bucket of the same name that the node has
-	// served.
+	// Each of these facts is a possible reason to refuse the node:
+	//
+	//   - engine: the KV engine is not exclusively ours.
+	//   - store: the store may be outdated.
+	//   - left: the node has yet to carry out a flush or deletion of the bucket.
+	//   - stranger: the node has served a different bucket with the same name.
 	engine, store, left, stranger fact
 }
 
-// fact is one possible reason to leave a node alone. err is nil if it does not apply.
+// fact is the result of one check on a node, such as whether its engine belongs to this cluster. If
+// the check has found a reason not to use the node, err is that reason. Otherwise err is nil.
 type fact struct {
 	err error
-	// asked means that asking the node again would add no information.
+	// asked means that the result is final: the node has already been queried for it, or there is no
+	// need to query it.
 	asked bool
 }
 
@@ -156,9 +168,11 @@ const (
 	lookForStranger
 )
 
-// gate returns a nil error if a node may be used, and otherwise the reason why it must be left
-// alone. If the facts aren't enough to decide, the result next says what the caller must do before
-// it calls gate again.
+// gate decides whether a node may be used for a purpose. It returns a nil error if so, and
+// otherwise the reason why the node must be left alone.
+//
+// The known facts may not be enough to decide. In that case the first result is a step other than
+// [decided]. The caller must take that step, such as querying the engine, and then call gate again.
 func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	if p.up && facts.down != nil {
 		return decided, facts.down
@@ -193,15 +207,17 @@ func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	return decided, facts.stranger.err
 }
 
-// isForeign reports whether an engine is known to belong to another cluster. Unless the argument
-// twoNames is set, an engine also counts as foreign if two members lead to it.
+// isForeign reports whether err says that an engine belongs to another cluster. If twoNames is
+// false, it also reports true if err says that the addresses of two members lead to the same
+// engine.
 func isForeign(err error, twoNames bool) bool {
 	var taken *cluster.NodeTakenError
 	var names *cluster.TwoNamesError
 	return errors.As(err, &taken) || (!twoNames && errors.As(err, &names))
 }
 
-// IsHold reports whether err is one of the reasons for which a bucket is held.
+// IsHold reports whether err says that a bucket is on hold: the manager must not change the bucket,
+// because the store is outdated or hasn't been confirmed as up to date.
 func IsHold(err error) bool {
 	return newer(err) || errors.Is(err, ErrNotCompared) || errors.Is(err, ErrNobodyAnswered)
 }

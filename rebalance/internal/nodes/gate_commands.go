@@ -18,17 +18,21 @@ import (
 // purposeOfChange returns the checks that a command needs if it changes a bucket.
 func purposeOfChange(command any) Purpose {
 	switch c := command.(type) {
-	// The bucket must be loaded before its copies can be compared or adopted. But the command must
-	// not carry the store's manifest, which would drop the collections that the store doesn't know.
+	// Create loads a bucket on a node. It is allowed during a hold, because an engine only reports
+	// the copies of a loaded bucket, and the copies have to be compared with the store or adopted to
+	// end the hold. But the command must not carry the store's manifest. That manifest may be
+	// outdated, and the engine would drop every collection that it lacks.
 	case enginecmd.Create:
 		if !c.HasManifest {
 			return whileHeld
 		}
-	// DeleteEmpty undoes such a Create, if the node turns out to have no copies.
+	// DeleteEmpty deletes a bucket that was only created to look for copies, if the node turns out to
+	// have none.
 	case enginecmd.DeleteEmpty:
 		return whileHeld
 
-	// These end replications, or the claim of an operation that has been stopped.
+	// These commands only end replications, or make an operation that has been stopped give up its
+	// control of the bucket's streams.
 	case workercmd.EndReplications, workercmd.EndStreams, workercmd.Expel, workercmd.Release:
 		return whileHeld
 	case workercmd.SetStream:
@@ -36,15 +40,16 @@ func purposeOfChange(command any) Purpose {
 			return whileHeld
 		}
 
-	// Prepare fences out an older operation, and Shut keeps clients out of a node before a
-	// failover. Admit only undoes a Shut that this manager has sent. If Admit were refused, clients
-	// would stay shut out for as long as the bucket is held.
+	// Prepare only fences out an older operation. Shut only keeps clients out of a node before a
+	// failover, and Admit only undoes a Shut that this manager has sent. Admit has to be allowed too,
+	// or clients would stay shut out until the hold ends.
 	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
 		return whileHeld
 
-	// A bucket may need these commands before its copies can be compared with the store. For
-	// example, it may need a higher quota to finish its warm-up. So they are allowed while the
-	// store is merely unconfirmed, but refused as soon as there is a sign that it is outdated.
+	// A bucket may need these commands before its copies can be compared with the store. For example,
+	// it may need a higher quota to finish its warm-up. So they are allowed even if no node has
+	// confirmed yet that the store is up to date. They are only refused once there is a sign that the
+	// store is outdated.
 	case enginecmd.Erase, enginecmd.Unload, enginecmd.SetQuota, enginecmd.SetParam:
 		return Configure
 	}

@@ -63,8 +63,9 @@ func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 	}
 }
 
-// sendUnlessHeld is the function through which every command to an engine passes. It refuses to
-// change a bucket that is held.
+// sendUnlessHeld sends a command to an engine. Every such command passes through this function. It
+// refuses a command that would change a bucket while that bucket is on hold because the store may
+// be outdated: see [purposeOfChange].
 func (g *Guard) sendUnlessHeld(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 	if o.Changes && bucket != "" {
 		if err := g.passChange(ctx, bucket, o.Command); err != nil {
@@ -74,8 +75,9 @@ func (g *Guard) sendUnlessHeld(ctx context.Context, node, bucket string, o engin
 	return g.send(ctx, node, bucket, o)
 }
 
-// passChange returns an error if a bucket must not get a command that changes it. A bucket that
-// isn't in the store is being created or deleted, so the store can't be outdated about it.
+// passChange returns an error if a command that changes a bucket must not be sent, because the
+// store may be outdated. It allows any command for a bucket that isn't in the store. Such a bucket
+// is being created or deleted, and the store has no map of it that could be outdated.
 func (g *Guard) passChange(ctx context.Context, bucket string, command any) error {
 	return catalog.IgnoreNotFound(g.Pass(ctx, purposeOfChange(command), bucket, ""))
 }
@@ -88,9 +90,10 @@ func (g *Guard) passToWorker(ctx context.Context, bucket, node string, c workerc
 	return g.passChange(ctx, bucket, c)
 }
 
-// Hold returns an error if the command must not be sent to a bucket's workers because the bucket is
-// known to be held. The error is the reason for the hold. It doesn't block, so a process may call
-// it.
+// Hold checks whether a command may be sent to a bucket's workers. Most commands that change a
+// bucket are refused while the bucket is on hold, that is, while the store may be outdated. In that
+// case Hold returns the reason for the hold. It only uses cached facts and doesn't block, so a
+// process may call it.
 func (g *Guard) Hold(bucket string, c workercmd.Command) error {
 	if workercmd.SpecOf(c).Read {
 		return nil
@@ -119,7 +122,7 @@ func (g *Guard) collectFacts(p Purpose, bucket, node string) (facts nodeFacts) {
 	return facts
 }
 
-// erase runs a node's outstanding erasures.
+// erase carries out the flushes and deletions of a bucket that a node has missed.
 func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error {
 	if p.left == erasedUnderLock {
 		return g.eraser.OnLocked(ctx, bucket, node)
@@ -143,7 +146,8 @@ func purposeOf(c workercmd.Command) Purpose {
 // publisherGuard implements [publish.Guard].
 type publisherGuard struct{ *Guard }
 
-// ForPublisher returns the guard for the publisher.
+// ForPublisher returns g as a [publish.Guard], through which the publisher checks nodes and buckets
+// before it sends them anything.
 func (g *Guard) ForPublisher() publish.Guard { return publisherGuard{g} }
 
 func (g publisherGuard) Node(node string) error { return g.Problem(publishElse, "", node) }

@@ -118,10 +118,13 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// learnKind is for a bucket that an older release took over without storing its kind and back end.
-// It fills those in from the engines' reports, but only if all servers report the same values. A
-// server that has restarted since the takeover runs the bucket as a persistent one, and would lose
-// its files if another kind were stored.
+// learnKind fills in the kind and back end of a bucket that an older release took over without
+// storing them. It takes them from the engines' reports, but only if all servers report the same
+// values.
+//
+// The servers can disagree if one of them has restarted since the bucket was taken over. Without a
+// stored kind, that server has been given the bucket as a persistent one. It would lose its files
+// if another kind were stored now.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

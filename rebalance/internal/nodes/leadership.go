@@ -44,8 +44,10 @@ type Leadership struct {
 	Log           *slog.Logger
 }
 
-// errVolatileStore is the error for using remote agents without a persistent store. The term would
-// be lost with the store, so no later manager could command those agents.
+// errVolatileStore is the error for using remote agents without a persistent store. Agents refuse
+// managers whose term is lower than one that they have seen, and the store keeps the count of
+// terms. If the store were lost, later managers would start counting again, and the agents would
+// refuse them.
 var errVolatileStore = errors.New("rebalance: nodes with agents need a Config.Store")
 
 // Take acquires the next term, unless this manager already has a term.
@@ -77,8 +79,8 @@ func (l *Leadership) Take(ctx context.Context) error {
 	return nil
 }
 
-// Generation returns the store's generation. With Supersede, the first call starts a new one, so
-// that the store counts as restored.
+// Generation returns the store's generation. If l.Supersede is set, the first call starts a new
+// generation, so that the store is treated as if it had been restored from a backup.
 func (l *Leadership) Generation(ctx context.Context) (uint64, error) {
 	if !l.Supersede || l.hasRenewed.Load() {
 		return l.Buckets.Generation(ctx)

@@ -40,7 +40,8 @@ type NeededNodes struct {
 	DownTimeout time.Duration
 }
 
-// Needed returns the checks for a rebalance. Each rebalance sets Names in its own copy.
+// Needed returns a [NeededNodes] whose field Names is empty. Each rebalance makes a copy of that
+// value, and sets Names to the nodes that it needs.
 func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
 	return NeededNodes{health: n.Health, send: n.send, limits: n.Limits, changed: changed, DownTimeout: n.Limits.Frozen}
 }
@@ -168,12 +169,15 @@ func (n *NeededNodes) Full(name string) bool {
 	return n.health.Node(name).Problem == cluster.NodeFull
 }
 
-// FullTimeout returns how long a full node may go without persisting anything. The timeout is
-// longer if the node has unpersisted data and its disk reports no errors. Such a node is only
-// slowing its producers down. It may show no progress for a long time, because engines only report
-// new persisted seqnos after each batch, and a batch may be half of the quota. Even the longer
-// timeout is shorter than the moves' own timeouts, because a move's error would not say that the
-// node is full.
+// FullTimeout returns how long a rebalance waits for a full node that persists nothing.
+//
+// The timeout is longer if the node has unpersisted data and its disk reports no errors. Such a
+// node is still working, and only slows its producers down. But it may show no progress for a long
+// time, because engines only report new persisted seqnos after writing a whole batch, and a batch
+// may be half of the quota.
+//
+// Even the longer timeout expires before a move's own timeouts do. That way the rebalance fails
+// with an error that says that the node is full, which a move's error would not.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
@@ -190,10 +194,12 @@ type FullNode struct {
 	watch       stall.Watch[string]
 }
 
-// StuckFor returns the time since a move to the node last ended or the node last persisted
-// anything. The argument receiving lists the vbuckets that are being moved to the node. The
-// argument copies is nil if the node has not answered. Data that is not on disk does not count as
-// progress: it uses memory that the node can't free.
+// StuckFor takes the result of a poll of the full node, and returns how long the node has made no
+// progress. The node makes progress when a move to it ends, or when it persists anything. Data that
+// it only has in memory doesn't count, because that uses memory that the node can't free.
+//
+// The first parameter lists the vbuckets that are being moved to the node. The second has the
+// node's copies, or is nil if the node has not answered.
 func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy, now time.Time) time.Duration {
 	if copies != nil {
 		f.persisted, f.unpersisted = 0, false

@@ -58,9 +58,10 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// Only report the full disk while the node is failed over. Without an agent's
-			// measurement, only a bucket on the node could show that the disk has room again, so
-			// the warning has to end when the node is added back.
+			// The disk was full before the engine restarted, and no agent has measured it since. Go on
+			// reporting it as full, but only while the node is failed over. Without a measurement, only a
+			// bucket on the node can show that the disk has room again, and the node only gets buckets
+			// once it has been added back. So the warning has to end at that point.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured the disk since; "+
@@ -196,7 +197,8 @@ func (n *Nodes) Replications(ctx context.Context, flights bool) (records []clust
 	return records
 }
 
-// Stats reads a group of statistics from a node, and calls the function each for every one.
+// Stats reads a group of statistics from a node, and passes the key and value of every statistic to
+// the given function.
 func (n *Nodes) Stats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
 	all, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadStats{Group: group})
 	for _, stat := range all {

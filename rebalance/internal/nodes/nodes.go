@@ -35,7 +35,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Options are the dependencies of the parts.
+// Options are the dependencies of the components that [New] creates.
 type Options struct {
 	System  *actors.System
 	Members *catalog.Members
@@ -46,7 +46,7 @@ type Options struct {
 	// Name is the cluster's name in the configuration. It may be empty.
 	Name   string
 	Router *Router
-	// Leadership is the term for remote agents.
+	// Leadership provides the term that remote agents require of the manager that commands them.
 	Leadership *Leadership
 	Health     *health.Monitor
 	// DialLiveness returns a connection that shows whether a node's engine is up.
@@ -86,17 +86,23 @@ type Nodes struct {
 	Durable   DurableReplicas
 	Reported  Reported
 
-	// The function send makes no check except that the bucket isn't held. So it isn't exported:
-	// other packages get it from [Guard.SendFor], which adds the checks for their purpose.
+	// send sends a command to an engine. Its only check is that the command doesn't change a bucket
+	// while the store may be outdated. It isn't exported, so that other packages have to use
+	// [Guard.SendFor], which adds the checks for their purpose.
 	send enginecmd.Send
 }
 
-// New assembles the parts. unguarded sends commands to the engines.
+// New creates the package's components and connects them. The function unguarded sends commands to
+// the engines without any checks.
 //
-// There are two dependency cycles, because the guard gathers the facts that it lacks, and that work
-// has to pass the guard too. Staleness may have to create a bucket, so that the engine loads its
-// copies; and the eraser ends replications through Workers. So the guard is allocated first and
-// filled in last.
+// The guard depends on two components that in turn depend on the guard:
+//
+//   - Staleness tells the guard whether the store is outdated. To find out, it may have to create a
+//     bucket so that the engine loads its copies, and that command has to pass the guard.
+//   - The eraser deletes leftover copies for the guard. It first ends replications through Workers,
+//     which has to pass the guard too.
+//
+// To resolve these cycles, the guard is allocated first and filled in last.
 func New(o Options, unguarded enginecmd.Send) *Nodes {
 	guard := new(Guard)
 	send := guard.sendUnlessHeld

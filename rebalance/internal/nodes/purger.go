@@ -18,10 +18,11 @@ import (
 
 const neverPurge = "-1"
 
-// changeParameter sets a parameter on an engine. The argument stats has the engine's current
-// configuration. If the purge age changes from -1, the purger is restarted first. If the age were
-// set first, and the restart then failed, there would be no sign left that the purger still has to
-// be restarted.
+// changeParameter sets a parameter on an engine. stats is the engine's current configuration.
+//
+// If the purge age is being changed from -1, the tombstone purger has to be restarted. The restart
+// comes first, and the new age is only set afterwards. So if the restart fails, the engine still
+// has the age -1, and the next attempt can tell that the restart is still needed.
 func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settings.Stats, key, value string) error {
 	if key == settings.PurgeAgeKey && stats["ep_"+key] == neverPurge {
 		if err := c.restartPurger(ctx, at, stats["ep_"+settings.PurgeIntervalKey]); err != nil {
@@ -31,9 +32,12 @@ func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settin
 	return c.setParameter(ctx, at, key, value)
 }
 
-// restartPurger stops the purger, waits until its task is gone, and then starts it. Stopping it
-// first is necessary because a bucket that was created with the age -1 still has a purger. The
-// bucket would lose that purger if the interval were set in the middle of one of its runs.
+// restartPurger stops the tombstone purger, waits until its task is gone, and then starts it again
+// by setting its interval.
+//
+// The purger has to be stopped first because it may still exist: the engine only cancels it when
+// the age is changed to -1, not when a bucket is created with that age. If the interval were set
+// while that purger is in the middle of a run, the bucket would be left without a purger.
 func (c *Creator) restartPurger(ctx context.Context, at bucketOn, interval string) error {
 	if err := c.setParameter(ctx, at, settings.PurgeAgeKey, neverPurge); err != nil {
 		return err

@@ -83,7 +83,8 @@ func (c *Creator) RestoreQuota(ctx context.Context, bucket, node string) error {
 }
 
 // readQuota returns the quota that is in force on a node, and the quota that the node was last
-// given. Each is 0 if the node doesn't report it.
+// given. The two differ while the engine is still freeing memory to reach a lower quota. Each is 0
+// if the node doesn't report it.
 func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired uint64, err error) {
 	stats, err := StatsOn(ctx, c.send, 0, at.node, at.bucket, "memory")
 	if engineconn.NotOffered(err) { // an embedded node before 0.9
@@ -95,10 +96,14 @@ func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired 
 	return current, desired, err
 }
 
-// fitsQuota reports whether a node's data fits into a lower quota. For a cache, the data only fits
-// if the lower quota wouldn't make the cache evict documents. There are two exceptions, in which a
-// cache counts as fitting anyway: the cache is already shrinking to that quota, or package cache
-// has only raised the cache's quota temporarily.
+// fitsQuota reports whether a node's data fits into a lower quota.
+//
+// A cache bucket deletes documents to make room, so its data only counts as fitting if the lower
+// quota wouldn't make it delete any. There are two cases in which a cache counts as fitting
+// regardless:
+//
+//   - The engine is already shrinking the cache to that quota.
+//   - The current quota is only higher because package cache has raised it temporarily.
 func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 	const highWatermark = 85
 	switch {

@@ -9,14 +9,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// HasLowerTTL reports whether the engine lets documents expire earlier than the settings in the
-// argument wanted would.
+// HasLowerTTL reports whether the engine's maximum TTL for the bucket is lower than the one in the
+// given settings, so that documents would expire earlier than those settings allow.
 func (r Running) HasLowerTTL(wanted cluster.BucketSettings) bool {
 	return settings.LowersMaxTTL(wanted, settings.Learn(cluster.BucketConfig{}, settings.Reports{"": r.stats}).BucketSettings)
 }
 
-// MissedTTLRaise returns which of the given nodes have missed the last raise of a maximum TTL: they
-// weren't servers of the bucket during that raise, and haven't joined since.
+// MissedTTLRaise returns those of the given nodes that may not know of the last increase of a
+// maximum TTL. These are the nodes that weren't servers of the bucket at the time of the increase,
+// and haven't joined the bucket since.
 func (s StoredConfig) MissedTTLRaise(nodes []string) []string {
 	if s.TTLRaised.IsZero() {
 		return nil

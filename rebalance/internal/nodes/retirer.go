@@ -26,7 +26,9 @@ import (
 // notified when its node no longer uses it: two agents that replicate into one node would keep
 // breaking each other's connections.
 
-// Retirer dismisses the agents, and demotes the engines, that nodes no longer use.
+// Retirer cleans up after nodes that have changed their agent or address, or have been removed. It
+// tells a node's former agent to stop replicating, and sets the active copies on a node's former
+// engine to dead.
 type Retirer struct {
 	members    *catalog.Members
 	buckets    *store.Buckets
@@ -39,7 +41,7 @@ type Retirer struct {
 	limits     *cluster.Limits
 	log        *slog.Logger
 
-	// round is held during a round of attempts.
+	// round is a lock that lets only one call of [Retirer.try] contact agents and engines at a time.
 	round chan struct{}
 
 	mu sync.Mutex
@@ -136,9 +138,9 @@ func unfinished[T comparable](list, tried []T, errs []error) []T {
 	})
 }
 
-// dismiss tells a former agent to stop replicating. If the agent's node has also left an engine
-// behind, the agent demotes that engine's copies too. It returns nil once the agent is no longer
-// needed.
+// dismiss tells a node's former agent to stop replicating. If the node also has a former engine,
+// which may still be running at the node's old address, dismiss first sets that engine's active
+// copies to dead through the agent. It returns nil once nothing more has to be sent to the agent.
 func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := r.listens(ctx, former.Agent); !runs {
 		return err
@@ -180,9 +182,12 @@ func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 }
 
 // When a node changes its address, the old address is often unresponsive. That doesn't prove that
-// the old engine has stopped, so two things limit the harm that the old engine can do. First, the
-// old engine's replicas stop confirming its writes before the new engine admits clients. Second, if
-// the old engine is ever reached, its copies are set to dead.
+// the engine there has stopped: it may only be cut off from the manager, and still serve clients.
+// Two things limit the harm that it can do:
+//
+//   - Before the new engine admits clients, the replicas on other nodes end their streams from the
+//     old engine, so they no longer acknowledge its writes.
+//   - If the manager ever reaches the old engine, it sets that engine's copies to dead.
 
 // demoteAt demotes a former engine over a connection from the manager. It returns nil once no
 // engine at that address needs to be demoted.
@@ -206,9 +211,11 @@ func (r *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) err
 	return err
 }
 
-// demote sets all active copies on a former engine to dead. trial is the temporary node name under
-// which the engine is reached. A former engine is one that this cluster has used, and that no
-// member uses now; for any other engine, demote does nothing and returns nil.
+// demote sets all active copies on a node's former engine to dead. The engine is reached under a
+// temporary node name, which is passed in trial.
+//
+// It only acts on an engine that this cluster has used, and that no member uses now. For any other
+// engine, it does nothing and returns nil.
 func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.limits.Query)
 	defer cancel()
@@ -219,8 +226,9 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed
 	docs, err := r.buckets.List(ctx)
 	for _, doc := range docs {
-		// This check also identifies the engine at the member's current address. The former address
-		// may lead to that same engine, which must then not be demoted.
+		// The node's former address and its current one may lead to the same engine, which must not be
+		// demoted. Pass makes sure that the engine at the current address has been identified, so that
+		// NamesOf below can detect that case.
 		if err := r.guard.Pass(ctx, demote, doc.Name, member.Name); err != nil {
 			return err
 		}

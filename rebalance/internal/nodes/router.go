@@ -67,7 +67,8 @@ func (r *Router) Start(ctx context.Context, bucket, node string) error {
 	return r.hostOf(node).Start(ctx, bucket, node)
 }
 
-// Stop ends the worker of a bucket on a node, and returns the seqnos that the node has confirmed.
+// Stop ends the worker of a bucket on a node. For each vbucket, it returns the highest seqno up to
+// which the node may have acknowledged durable writes.
 func (r *Router) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	return r.hostOf(node).Stop(ctx, bucket, node)
 }
@@ -105,8 +106,8 @@ func (r *Router) Returned(node string) {
 	r.Remote.Returned(node)
 }
 
-// Expect sets which replications a bucket should have, for the metrics. Without chains none are
-// expected.
+// Expect tells the metrics which replications a bucket should have according to the given chains.
+// If chains is nil, the metrics expect no replications.
 func (r *Router) Expect(bucket string, chains vbmap.Map) {
 	r.Local.Expect(bucket, chains)
 	r.Remote.Expect(bucket, chains)
@@ -145,8 +146,9 @@ func (r *Router) Listen(frozen time.Duration) func(ctx context.Context, node str
 	}
 }
 
-// Access returns access to a node's engine for everything except commands; ok is false if there is
-// no such node. certificate allows authentication by this manager's client certificate.
+// Access returns an [engine.Access] for a node's engine, with which the manager checks clients'
+// logins and reads documents. If certificate is true, the manager may authenticate to the engine
+// with its client certificate. ok is false if there is no such node.
 func (r *Router) Access(node string, certificate bool) (a engine.Access, ok bool) {
 	if _, remote := r.Members.AgentOf(node); remote {
 		return engine.Through(r.Remote.Call, node), true

@@ -57,7 +57,9 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	fullPolicy := cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "":
-		// an embedded node without a disk calls every bucket ephemeral, but reports no such policy
+		// The kind alone doesn't prove that the bucket is ephemeral, because an embedded node without a
+		// disk reports that kind for every bucket. But such a node reports no policy for a full bucket,
+		// so this case requires one.
 		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
 	case kind == cluster.Persistent && backend == couchstore:
 		running.storage = storage{kind: kind}
@@ -94,8 +96,10 @@ func (r *Reported) note(at bucketOn, engine Running) {
 	r.known[at].Running = engine
 }
 
-// visit calls f, under the lock, with the report for the given bucket and node, if there is one. It
-// never adds a report: only a watch may do that, because the watch also removes it.
+// visit looks up the settings that a node has reported for a bucket, and calls f with them while it
+// holds r.mu. If the node has reported none, it does nothing. In particular it adds no entry: only
+// a [nodeWatch] may add one, because the nodeWatch also removes the entry when it loses its
+// connection.
 func (r *Reported) visit(at bucketOn, f func(*report)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -154,12 +158,12 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 	return append(problems, settings.Differences(config, servers, ReportsOf(running, config), r.failures(config.Name, servers))...)
 }
 
-// DurableReplicas tracks the maximum number of replicas with which KV engines accept durable
-// writes. It is fixed when the bucket is created on the engine: we set it to three, but older
-// managers left it at two.
+// DurableReplicas tracks a limit of each KV engine: the highest number of replicas that a vbucket
+// may have for the engine to accept durable writes to it. The limit is fixed when the bucket is
+// created on the engine. This manager sets it to three, but older managers left it at two.
 type DurableReplicas struct {
-	// limits maps each bucketOn to its engine's maximum, if that is lower than the most replicas
-	// that a bucket can have.
+	// limits maps a [bucketOn] to the highest number of replicas with which that engine accepts
+	// durable writes. There is only an entry if that number is below [settings.MaxReplicas].
 	limits sync.Map
 }
 

@@ -26,10 +26,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A manager may be started with an outdated copy of its store. With the old map it would give
-// vbuckets a second active copy, and clients would not notice, because they have a newer map. So
-// before it changes a bucket, the manager asks the nodes for their last published map. Engines lose
-// that map in a restart. If no node has a map, the active copies show where the vbuckets are.
+// A manager may be started with an outdated copy of its store. If it acted on the old map, it would
+// make copies active whose vbuckets are now active elsewhere. Clients would not notice, because
+// they keep using their newer map.
+//
+// So before the manager changes a bucket, it asks the nodes for the map that was last published to
+// them, and compares that with the store. Engines lose that map when they restart. If no node has a
+// map, the manager instead checks whether the active copies are where the store says.
 
 // Staleness finds out whether the nodes have something newer than the store. Its methods may be
 // called from any goroutine.
@@ -55,14 +58,18 @@ type Staleness struct {
 	// The field opened is a set of [bucketOn] keys. A key means that the bucket was created on the
 	// node only to inspect its copies, and that the inspection was interrupted.
 	opened sync.Map
-	// doubted has the names of the buckets whose erasures wait for [Staleness.checkErasures].
+	// doubted is the set of buckets whose pending flushes and deletions are suspended because the
+	// store may be outdated. [Staleness.checkErasures] either resumes or cancels them.
 	doubted sync.Map
 }
 
 // bucketStaleness summarises the nodes' answers about one bucket.
 type bucketStaleness struct {
-	// answered is the set of nodes that have reported nothing newer than the store. compared means
-	// that one of those nodes has a map, or that the copies match the store.
+	// answered is the set of nodes that have been asked for their map, and have nothing newer than
+	// the store.
+	//
+	// compared means that the store has been confirmed as up to date. Either one of those nodes has a
+	// map, or the nodes' copies have been found to match the store.
 	answered map[string]bool
 	compared bool
 	hold     error
@@ -86,9 +93,11 @@ func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint
 	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns why a bucket must not be changed, according to the cached answers. The argument
-// getsMap means that the given node is about to be sent our map. In that case, the node must have
-// reported its own map first.
+// fact returns the cached result of checking whether the store is up to date for a bucket. Its
+// error says why the bucket must not be changed.
+//
+// Set getsMap if the given node is about to be sent our map. The result then only counts as final
+// if that node has already reported its own map, which might be newer than ours.
 func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -96,7 +105,9 @@ func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	return fact{err: staleness.problem(), asked: staleness != nil && (!getsMap || staleness.answered[node])}
 }
 
-// ask is [Staleness.Check], but also fails if the copies have not been compared yet.
+// ask is like [Staleness.Check], but stricter. If no node has a map that confirms the store, ask
+// fails with [ErrNotCompared] until [Staleness.Compare] has checked the store against the nodes'
+// copies.
 func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	if _, err := s.buckets.Look(ctx, bucket); err != nil {
 		return err
@@ -107,17 +118,22 @@ func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	return s.fact(bucket, "", false).err
 }
 
-// ErrNotCompared is the reason for holding a bucket if no node has a map that could confirm the
-// store. The hold lasts until the janitor has compared the copies with the store. If an outdated
-// map were published before that comparison, it would count as the newest map.
+// ErrNotCompared means that a bucket must not be changed yet, because none of its nodes has a map
+// that could confirm that the store is up to date. That lasts until the janitor has compared the
+// nodes' copies with the store.
+//
+// The stored map must not be published before that comparison. It may be outdated, but would then
+// be the only map on the nodes, and so count as the newest.
 var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
 	"and the manager has not yet checked its stored map against the nodes' active vbuckets")
 
-// ErrNobodyAnswered holds a bucket until one of its nodes has reported which map it has.
+// ErrNobodyAnswered means that a bucket must not be changed yet, because none of its nodes has
+// reported which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
 
-// Check asks the nodes that have not answered yet which map they have, and returns why the bucket
-// must not be changed.
+// Check finds out whether the store is outdated for a bucket. It asks the nodes for their maps,
+// except for nodes that have answered before. If the bucket must not be changed, Check returns the
+// reason.
 func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	staleness, before := s.snapshot(bucket)
 	var ask []string
@@ -152,7 +168,7 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 			return err
 		}
 	}
-	// Read the hold before calling add, which shares the value with other goroutines.
+	// Read staleness.hold now, because other goroutines may access staleness once add has stored it.
 	hold := staleness.hold
 	s.add(bucket, staleness)
 	return hold
@@ -178,10 +194,11 @@ func (s *Staleness) Confirm(ctx context.Context, bucket string) error {
 	return s.buckets.Confirm(ctx, bucket)
 }
 
-// snapshot returns a copy of what is known about a bucket, without the last verdict. If the last
-// verdict was that some node has newer state than the store, snapshot returns that verdict as its
-// second result. The copy then counts that node as not having answered, so that the node is asked
-// again.
+// snapshot returns a copy of what is known about a bucket, as the starting point for a new check.
+// The copy's field hold is nil, because the new check decides it afresh.
+//
+// If the last check found that some node has newer state than the store, the second result is that
+// check's error. The copy then lists that node as not having answered, so that it is asked again.
 func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -244,11 +261,13 @@ func (s *bucketStaleness) problem() error {
 	}
 }
 
-// Compare checks the store against the copies if no node has a map. It looks for active copies on
-// nodes to which neither the stored map nor the last target map assigns the vbucket. This
-// comparison runs once, before the janitor's first decision.
+// Compare checks the store against the nodes' vbucket copies, for a bucket whose nodes have no map
+// that could confirm the store. The store counts as outdated if a vbucket is active on a node that
+// is in neither its stored chain nor its chain in the last target map. This comparison is made
+// once, before the janitor first decides anything about the bucket.
 //
-// Every call also checks for engines with swapped addresses, because any restart can swap them.
+// In addition, every call checks whether engines have swapped addresses, which can happen in any
+// restart.
 func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
 	if hold := checkSwappedAddresses(doc, s.members.All(), answers); hold != nil {
 		s.mu.Lock()
@@ -351,11 +370,14 @@ func (s *Staleness) CopiesLeftOn(ctx context.Context, node string, config cluste
 	return copies, err
 }
 
-// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a
-// stranger: a new bucket with the same name. This happens when a node without a disk is restarted
-// without a manager: its new copies are active, and clients with an old map write to them at once.
-// These copies must not overwrite the replicas of the original bucket. If the new bucket has no
-// documents, it is adopted.
+// RefuseStrangers checks whether any of the given nodes has served a stranger: a different bucket
+// with the same name as the one in doc. That happens if a node without a disk is restarted while
+// there is no manager. The node creates the bucket anew with active copies, and clients with an old
+// map write to those copies at once.
+//
+// The new copies must not overwrite the replicas of the original bucket, so RefuseStrangers returns
+// a *[cluster.SeparateBucketsError]. But if the new bucket has no documents, the manager takes it
+// over instead.
 func (s *Staleness) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nodes ...string) error {
 	if len(doc.Servers) < 2 {
 		return nil // there are no replicas to protect
@@ -374,8 +396,9 @@ func (s *Staleness) RefuseStrangers(ctx context.Context, doc store.BucketDoc, no
 	return nil
 }
 
-// refuseStranger is like RefuseStrangers, for a node that is about to get a map. It only repeats
-// the check if the node was disconnected.
+// refuseStranger calls [Staleness.RefuseStrangers] for a node that is about to get a map, to make
+// sure that the node hasn't served a different bucket with the same name. Once a node has passed,
+// it isn't checked again until its connection has been lost.
 func (s *Staleness) refuseStranger(ctx context.Context, at bucketOn) error {
 	if _, known := s.ours.LoadOrStore(at, true); known { // stored before asking, so that losing the connection in the meantime resets it
 		return nil
@@ -405,8 +428,8 @@ func (s *Staleness) forget(bucket string) {
 	}
 }
 
-// Invalidate makes the next check ask all nodes again, because another manager may have
-// changed the map.
+// Invalidate discards the nodes' cached answers about a bucket, so that the next [Staleness.Check]
+// asks all nodes for their maps again. Call it when another manager may have changed the map.
 func (s *Staleness) Invalidate(bucket string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -415,9 +438,11 @@ func (s *Staleness) Invalidate(bucket string) {
 	}
 }
 
-// CheckForRival reads one server's map, and calls [Staleness.Invalidate] if it is newer than the
-// store's. For a manager that keeps all its connections, that is the only sign of a rival. Clusters
-// with agents need no such check, because agents only obey one manager.
+// CheckForRival checks whether another manager is changing the bucket. It reads the map on one
+// server, and calls [Staleness.Invalidate] if that map is newer than the store's. As long as this
+// manager loses none of its connections, such a map is the only sign of the other manager.
+//
+// Clusters with agents need no such check, because agents only obey one manager.
 func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) error {
 	if len(doc.Servers) == 0 || len(s.members.WithAgents()) > 0 {
 		return nil

@@ -19,8 +19,9 @@ import (
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version
-	// restored means that the store was restored from a backup, and nobody has confirmed the map
-	// since. version is the map's version before the restore.
+	// restored means that the store was restored from a backup, and that the map hasn't been
+	// confirmed as up to date since. In that case the field version holds the version that the map
+	// had in the backup.
 	restored bool
 	// generation is the store's generation, which no other manager shares.
 	generation uint64
@@ -37,8 +38,10 @@ func (m storedMap) covers(published publish.Published) bool {
 	return published.UUID == m.uuid && !published.Version().Newer(latest)
 }
 
-// judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node
-// had newer state.
+// judge compares the maps that the nodes have reported with the store, and sets s.hold if the
+// bucket must not be changed. asked lists the nodes that were queried, and answers has the maps of
+// those that replied. If the previous check found that a node has newer state than the store, the
+// last parameter is that check's error.
 func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
@@ -121,9 +124,10 @@ func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers ma
 	return e
 }
 
-// strayActive returns an error if a vbucket isn't active on the node that the stored map names, but
-// is active on a node that is in neither its current chain nor its target chain. The argument
-// active has the high seqnos of each node's active copies.
+// strayActive returns an error if the active copy of a vbucket is in a place that the store can't
+// explain. That is so if the vbucket isn't active on the node that the stored map names, but is
+// active on a node outside both its current chain and its target chain. The second parameter maps
+// each node to the high seqnos of its active copies.
 func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error {
 	for i, chain := range doc.Map {
 		vb := uint16(i)
@@ -143,9 +147,13 @@ func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error
 	return nil
 }
 
-// foreignActive returns an error if a vbucket is active on the wrong node, with a chain that starts
-// with none of the bucket's servers. Another manager has made it active. A repair would mistake
-// that for a takeover, and delete the replicas.
+// foreignActive returns an error if another manager has moved the active copy of a vbucket. It
+// recognises such a copy by two signs. The vbucket is active on a different node than the stored
+// map says. And the chain that the engine keeps with that copy begins with a name that isn't among
+// the bucket's servers.
+//
+// Without this check, a repair would assume that one of our own moves had made the copy active, and
+// would delete the replicas.
 func foreignActive(doc store.BucketDoc, answers map[string]workercmd.Copies) error {
 	nodes := slices.Sorted(maps.Keys(answers))
 	for vb, chain := range doc.Map {

@@ -17,9 +17,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Warmups waits for nodes that load buckets from disk, and tracks their progress. The health checks
-// can't do that: they only query the buckets that a node should serve, and a node that returns
-// loads its buckets before it serves any.
+// Warmups waits for nodes that load buckets from disk, and tracks their progress.
+//
+// The health checks can't provide that progress, because they only query a node about the buckets
+// that it is supposed to serve. A node that returns to the cluster loads its buckets before it is
+// supposed to serve any.
 type Warmups struct {
 	// Total means that the user has set Limits.Ready, which then limits the total
 	// duration of a warm-up.
@@ -36,7 +38,8 @@ type Warmups struct {
 type warmup struct {
 	text string
 	at   time.Time
-	// The field progress tracks the readings, and idle is how long they have stayed the same.
+	// progress detects when successive readings stop changing. idle is how long they have stayed the
+	// same.
 	progress stall.Watch[string]
 	idle     time.Duration
 }
@@ -98,7 +101,8 @@ func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
 	}
 	text := fmt.Sprintf("%s, %s of %s keys, %s values",
 		stats["ep_warmup_state"], stats["ep_warmup_key_count"], stats["ep_warmup_estimated_key_count"], stats["ep_warmup_value_count"])
-	// In the first phases an engine opens every file, but loads no key.
+	// Also count disk I/O as progress. In the first phases of a warm-up, an engine opens every file
+	// but loads no keys, so the numbers above don't change.
 	disk, err := enginecmd.Counters(w.send, at.node, at.bucket, "", func(name string) bool {
 		return name == "ep_io_total_read_bytes" || name == "ep_io_total_write_bytes"
 	})(ctx)

@@ -25,7 +25,7 @@ import (
 // keep the outage short, a connection to each bucket on each of its nodes is watched, and a lost
 // bucket is recreated at once.
 
-// WatcherName is the name of the process.
+// WatcherName is the registered name of the process that [Nodes.Watcher] returns.
 const WatcherName = "watcher"
 
 // Messages to the process.
@@ -37,7 +37,8 @@ type (
 	nodeWatchEnded struct{ watch *nodeWatch }
 )
 
-// PushSettings makes the watcher give a node the bucket's stored settings.
+// PushSettings asks the watcher process to apply a bucket's stored settings to a node in the
+// background. It is for a node that has missed an edit of the bucket.
 func (c *Creator) PushSettings(bucket, node string) { c.toWatcher(editMissed{bucket, node}) }
 
 // Watcher returns the process that watches the nodes.
@@ -72,7 +73,8 @@ type watcher struct {
 	publisher *publish.Publisher
 	// maintenance keeps lost buckets from being recreated while a maintenance window is open.
 	maintenance *catalog.MaintenanceWindow
-	// The function back cancels the backoff of all attempts to reach a node.
+	// back is called when a node can be reached again. It cancels the backoff of all attempts to
+	// reach that node.
 	back     func(node string)
 	returned *actors.Bus[NodeReturned]
 
@@ -190,7 +192,9 @@ func (w *nodeWatch) run(ctx context.Context) {
 			w.refused(w.bucket, w.node, asked)
 		}
 		if engineconn.WithoutBucket(err) {
-			// A node that gets the bucket for the first time has not lost it.
+			// The engine doesn't have the bucket. It only counts as having lost the bucket if it had it
+			// earlier, or is one of the bucket's servers. Otherwise it is getting the bucket for the
+			// first time.
 			away, lostBucket = true, lostBucket || last != nil || w.isServer(ctx)
 			err = w.createAgain(ctx)
 			if err == nil {
@@ -235,9 +239,10 @@ func (w *nodeWatch) run(ctx context.Context) {
 	}
 }
 
-// admissionInterval is the time between two checks whether a node admits clients. The janitor
-// reports its admissions at once, but an answer may get lost, and flushes and failovers admit
-// clients too.
+// admissionInterval is how often a node that refuses clients is polled, to see whether it admits
+// them now. When the janitor lets clients in, the watcher is notified at once. Polling is still
+// needed, because the node's answer to the janitor may get lost, and because flushes and failovers
+// also let clients in.
 const admissionInterval = 2 * time.Second
 
 // awaitAdmission tells the publisher when the node admits clients.

@@ -70,17 +70,20 @@ func (w *Workers) Stop(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// StopOn is like Stop, but doesn't name the node in its error. It also ends all replications of the
-// bucket into the node.
+// StopOn is like [Workers.Stop], but doesn't wrap its error in one that names the node. Stopping
+// the worker also ends all replications of the bucket into the node.
 func (w *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	w.toWatcher(forgetNode{bucket, node})
 	_, err := w.router.Stop(ctx, bucket, node)
 	return err
 }
 
-// Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was
-// started there. It returns the seqnos that the node had confirmed. The timeout is for ending the
-// replications: the new worker is started even if that fails.
+// Renew ends all replications of a bucket into a node. If the bucket had a worker for that node,
+// Renew then starts a new one. For each vbucket, it returns the highest seqno up to which the node
+// may have acknowledged durable writes.
+//
+// The timeout only applies to ending the replications. The new worker is started even if ending
+// them fails.
 func (w *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node string) (workercmd.Confirmed, error) {
 	started := slices.Contains(w.router.Buckets(node), bucket)
 	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) {
@@ -92,7 +95,9 @@ func (w *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node
 	return confirmed, err
 }
 
-// renewRemote ends the replications of an agent that may have missed a Stop.
+// renewRemote calls [Workers.Renew] for a node that has a remote agent, and does nothing for other
+// nodes. An earlier request to stop the bucket's worker may not have reached the agent, in which
+// case the agent is still replicating into the node.
 func (w *Workers) renewRemote(ctx context.Context, bucket, node string) error {
 	if _, remote := w.members.AgentOf(node); !remote {
 		return nil
@@ -191,7 +196,8 @@ func (w *Workers) Prepare(ctx context.Context, bucket string, nodes []string, ep
 	})
 }
 
-// Release gives up an owner's claim on a bucket's streams.
+// Release ends an operation's control of a bucket's streams on the given nodes, and hands the
+// streams back to the replication manager. owner is the operation's fencing token.
 func (w *Workers) Release(ctx context.Context, bucket string, nodes []string, owner workercmd.Token) error {
 	_, err := engineconn.OnNodes(nodes, "releasing", func(node string) (any, error) {
 		return w.Ask(ctx, w.limits.Prepare, bucket, node, workercmd.Release{Token: owner})
@@ -232,9 +238,12 @@ func (w *Workers) queryAll(ctx context.Context, bucket string, nodes []string, q
 	})
 }
 
-// FurthestBehind returns, for each vbucket, the lowest seqnos among its new copies. A copy that
-// does not exist yet counts as 0. Vbuckets are left out if a node did not answer, because that says
-// nothing about its copy.
+// FurthestBehind measures the progress of the copies that moves are building. The map wanted lists
+// the vbuckets of those copies, by node. For each vbucket, the result has the lowest seqnos among
+// its new copies, where a copy that doesn't exist yet counts as 0.
+//
+// A vbucket is left out if the node of one of its new copies doesn't answer, because that copy's
+// seqnos are then unknown.
 func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[string][]uint16) map[uint16]workercmd.Seqnos {
 	answers, _ := w.Query(ctx, bucket, slices.Sorted(maps.Keys(wanted)))
 	least, unknown := map[uint16]workercmd.Seqnos{}, map[uint16]bool{}
@@ -258,9 +267,12 @@ func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[
 	return least
 }
 
-// endOldStreams makes a worker that has just accepted an epoch end its streams from former engines,
-// unless it has already done so. Until those streams have ended, the worker doesn't count as
-// prepared, and the janitor admits no clients to any vbucket that has a copy on the worker's node.
+// endOldStreams makes a bucket's worker end the streams that may still be fed by an engine at some
+// node's former address. It is called when the worker has just accepted an epoch, and does nothing
+// if the worker has no such streams left to end.
+//
+// If it fails, the worker's Prepare command counts as failed. The janitor then admits no clients to
+// any vbucket that has a copy on the worker's node.
 func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch uint64) error {
 	before := w.members.Latest()
 	old := before.OldStreams[bucket]

@@ -26,9 +26,9 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the nodes listed in the field without are lost. It also means that a
-	// manager on one of their machines may have changed the cluster since this store was last
-	// written.
+	// disaster means that the cluster may have kept running on the nodes listed in the field without,
+	// before those nodes were lost. A manager on one of their machines may then have made changes
+	// that this store doesn't know of.
 	disaster bool
 	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
@@ -38,7 +38,8 @@ type adoption struct {
 	holders []string
 }
 
-// Adopt implements Cluster.Adopt. The parameter without lists nodes that are permanently gone.
+// Adopt implements Cluster.Adopt. The adoption goes ahead without the nodes that are listed in its
+// third parameter, which must be permanently gone.
 func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
 	a := &adoption{Control: c, bucket: bucket, without: without, disaster: disaster}
 	return c.Exclusively(ctx, a.run)
@@ -94,12 +95,13 @@ func (a *adoption) run(ctx context.Context) error {
 	return a.Workers.Start(ctx, a.bucket, doc.Servers)
 }
 
-// doubtRecords discards or corrects the records that are dangerous in an outdated store. If the
-// store was restored from a backup, the manager has already corrected them at startup. But the
-// manager can't recognise a plain copy of a store at startup, so it may have resumed a rebalance
-// that is recorded in the copy. Such a rebalance has failed, because the bucket is held (the
-// manager leaves it alone until it is adopted). So doubtRecords also cancels the retry of that
-// rebalance.
+// doubtRecords discards or corrects the records that would do harm if they came from an outdated
+// store, such as those of unfinished operations.
+//
+// If the store was restored from a backup, the manager has already corrected them at startup. But
+// at startup it can't recognise a plain copy of a store, so it may have resumed a rebalance that is
+// recorded in the copy. That rebalance has failed, because the manager doesn't change a bucket
+// whose nodes have a newer map. doubtRecords therefore also cancels any pending retry of it.
 func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error {
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
@@ -262,8 +264,8 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if !known {
 		stored = nodes.StoredConfig{}
 	}
-	// If the engines have a higher maximum TTL than the store, the maximum was raised after the
-	// store was written. Record that it was raised, although the time is unknown.
+	// If the engines have a higher maximum TTL than the store, an edit that the store doesn't know of
+	// has raised it. Record the increase, as that edit would have done. Its time is unknown.
 	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}
@@ -272,7 +274,8 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	return a.Creator.Save(ctx, stored)
 }
 
-// save stores the document with a higher epoch, which fences out operations on the old one.
+// save writes the adopted bucket's document to the store. It gives the document a higher epoch,
+// which fences out any operation that is still working from the previous document.
 func (a *adoption) save(ctx context.Context, doc store.BucketDoc) error {
 	epoch, err := a.Buckets.NextEpoch(ctx)
 	if err != nil {

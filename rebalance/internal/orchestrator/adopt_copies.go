@@ -24,8 +24,10 @@ import (
 // nodeCopies has the copies on one node, by vbucket.
 type nodeCopies = map[uint16]kv.VBucketInfo
 
-// readCopies returns the copies on each member, without the actives that a failover has replaced.
-// It first loads the bucket, because a restarted engine only reports copies after that.
+// readCopies returns the bucket's copies on each member. A failed-over member may still report
+// copies as active although the failover has promoted others, and readCopies leaves those out. It
+// loads the bucket on the members first, because a restarted engine only reports the copies of a
+// loaded bucket.
 func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members []string) (map[string]nodeCopies, error) {
 	config, err := a.Creator.Config(ctx, a.bucket)
 	if err != nil {
@@ -45,9 +47,13 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 	}
 	return engineconn.OnNodes(members, "asking for failover logs", func(node string) (nodeCopies, error) {
 		member, _ := a.Members.Member(node)
-		// Leave out the replaced actives of a failed-over member, with two exceptions. If the
-		// member is still a server of the bucket, the janitor compares its copies with the others.
-		// And after a disaster, any of its copies may be the last one of a vbucket.
+		// A failed-over member may still report active copies that the failover has replaced. Leave
+		// those out, except in two cases:
+		//
+		//   - The member is still a server of the bucket. The janitor then compares its copies with the
+		//     others.
+		//   - The adoption follows a disaster. Any of the member's copies may then be the last one of
+		//     its vbucket.
 		if member.Membership != cluster.FailedOver || slices.Contains(doc.Servers, node) || a.disaster {
 			return copies[node], nil
 		}
@@ -55,10 +61,12 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 	})
 }
 
-// withoutReplaced returns the copies on a node, except for each active copy that another active has
-// since replaced. A replica gets its history branches from the active that it follows. So if a
-// replica is on a branch that is missing from the failover log of this node's active, the replica
-// has followed another active, and this node's counts as replaced.
+// withoutReplaced returns the copies on a node, except for active copies whose vbuckets have since
+// become active on another node.
+//
+// It recognises those from the failover logs. A replica takes its failover log from the active that
+// it follows. So if a replica's current history branch is missing from the log of this node's
+// active copy, the replica must have followed another active, which has replaced this node's copy.
 func (a *adoption) withoutReplaced(ctx context.Context, node string, copies map[string]nodeCopies) (nodeCopies, error) {
 	own := maps.Clone(copies[node])
 	if len(own) == 0 {

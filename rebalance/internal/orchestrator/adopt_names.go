@@ -49,8 +49,8 @@ func (a *adoption) memberAt(ctx context.Context, addr string) (string, error) {
 	return names[0], nil
 }
 
-// namesInTopologies returns the sorted names in the topologies on the nodes that have
-// the bucket's map.
+// namesInTopologies returns the node names that appear in the replication topologies of the
+// bucket's active copies, sorted. It only asks the nodes in a.holders.
 func (a *adoption) namesInTopologies(ctx context.Context) (names []string, err error) {
 	answers, err := engineconn.OnNodes(a.holders, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
 		copies, err := a.Staleness.CopiesOn(ctx, node, a.bucket)

@@ -117,15 +117,17 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err := c.Creator.CheckAgents(config); err != nil {
 		return err
 	}
-	// KeepSettings may have replaced the requested settings with those of the nodes that already
-	// had the bucket. The other nodes have just created it with the requested ones, so create the
-	// bucket again on those nodes, with the settings that were kept.
+	// Some nodes already had the bucket, and KeepSettings may have taken over their settings in place
+	// of the requested ones. The other nodes, which are listed in made, have just created the bucket
+	// with the requested settings. Delete it there and create it again, so that all nodes have the
+	// same settings.
 	if nodes.EngineConfig(config) != nodes.EngineConfig(asked) && len(made) > 0 {
 		c.Creator.UndoCreate(ctx, made, config.Name)
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
 			return err
 		}
-		// Check again, because a node may have failed to delete the bucket with the wrong settings.
+		// UndoCreate may have failed on a node, which then still has the bucket with the wrong
+		// settings. Compare the settings on all nodes again to detect that.
 		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil {
 			return err
 		}
@@ -178,9 +180,10 @@ func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfi
 	return c.Buckets.Create(ctx, doc)
 }
 
-// awaitNewBuckets waits until no new bucket is about to be stored. Once a running operation has
-// called it, no further bucket can appear until that operation ends. So the operation can't
-// overlook a bucket that needs one of the nodes.
+// awaitNewBuckets waits until any bucket creation that has passed its final check has stored its
+// bucket. It is called by an operation that has just begun. That final check fails while an
+// operation is running, so no further bucket can appear until the operation ends. The operation
+// therefore can't overlook a new bucket that uses one of its nodes.
 func (c *Control) awaitNewBuckets(ctx context.Context) error {
 	done, err := c.storingBucket.Take(ctx, "", "")
 	if err == nil {
@@ -233,9 +236,10 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	return c.applyEdit(ctx, doc, edit)
 }
 
-// editPublishTimeout is how long an edit of a bucket waits until the nodes have the map revision
-// that goes with the edit. It waits because an adoption needs that map if the store is lost just
-// after the edit. A node that takes longer gets the map later, and doesn't hold up the edit.
+// editPublishTimeout is how long an edit of a bucket waits for the nodes to get the new revision of
+// the map that the edit has caused. The edit waits in case the store is lost right afterwards: an
+// adoption then has to recover the bucket from the map on the nodes. A node that takes longer
+// doesn't hold up the edit, and gets the map later.
 const editPublishTimeout = 2 * time.Second
 
 // applyEdit stores an edit that has been checked, and sends it to the servers.
@@ -352,9 +356,12 @@ func (c *Control) editWarnings(
 	return warnings, nil
 }
 
-// checkEdit refuses an edit that is invalid, or that would let documents expire without consent. It
-// also refuses to edit a bucket that is held, because such a bucket has to be adopted, and the
-// adoption would overwrite the edit with the settings that the nodes have.
+// checkEdit refuses an edit that is invalid, or that would let existing documents expire without
+// the user's consent.
+//
+// It also refuses to edit a bucket whose nodes have, or may have, something newer than the store.
+// Such a bucket has to be adopted, and the adoption would overwrite the edit with the settings that
+// the nodes have.
 func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) error {
 	if err := c.Guard.Pass(ctx, nodes.Configure, doc.Name, ""); err != nil {
 		return err
@@ -502,13 +509,14 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	return slices.Concat(limits, settings.DurabilityLimits(config.BucketSettings, doc.Replicas), oversized), err
 }
 
-// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the bucket's
-// kind and the warnings about quotas, which the status reports elsewhere.
+// LimitsOf returns the warnings about a bucket's numbers of vbuckets and replicas. They are a
+// subset of those from [Control.BucketLimits]. LimitsOf omits the warnings about the bucket's kind,
+// minimum durability and quota, which the status gets elsewhere.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Refusing(doc))
 }
 
-// logLimits logs a bucket's limits as warnings.
+// logLimits logs a warning for each of the given sentences, which describe limitations of a bucket.
 func (c *Control) logLimits(bucket string, limits []string) {
 	for _, limit := range limits {
 		c.log.With("bucket", bucket).Warn("bucket_limited", "limit", limit)
@@ -537,8 +545,9 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	if err := e.Exclusively(ctx, e.erase); err != nil {
 		return change, err
 	}
-	// After a flush, the replicas are empty and have no streams, so run the janitor. Problems that
-	// it can't repair are left to the status.
+	// After a flush, the replicas are empty and have no streams, so run the janitor to restore the
+	// streams. Any problems that it can't repair don't fail the flush: the cluster's status reports
+	// them.
 	if !e.deletes {
 		_, err = c.repairChanged(ctx, reasonFlushed, e.bucket)
 		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
@@ -628,9 +637,9 @@ func (e *erasure) erase(ctx context.Context) error {
 	return errors.Join(e.Eraser.Flushed(ctx, e.bucket, e.mayServe()), e.Workers.Start(ctx, e.bucket, e.doc.Servers))
 }
 
-// mayServe returns the nodes that may be serving the bucket to clients: those that have active
-// copies in its map. It omits nodes whose engines are not running, because their copies are erased
-// before they admit clients again.
+// mayServe returns the nodes that may be serving the bucket to clients, which are those with active
+// copies in its map. It omits a node whose engine is not running. When that engine starts again,
+// its copies are erased before it admits clients.
 func (e *erasure) mayServe() (names []string) {
 	for _, n := range e.NodeStatuses() {
 		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {

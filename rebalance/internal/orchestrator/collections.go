@@ -11,9 +11,9 @@ import (
 )
 
 // Every request to change a bucket's scopes or collections passes through this file, whether it
-// comes from the Go API, the control API or the management port. Package collections makes the
-// change. This file takes the bucket's lock first, and adds the checks of maximum TTLs from
-// ttl_edits.go.
+// comes from the Go API, the control API or the management port. The change itself is made by
+// package collections. This file adds two things: it takes the lock on the bucket's collections,
+// and it checks any changed maximum TTLs with the functions in ttl_edits.go.
 
 // ChangeCollections takes the lock on the bucket's collections, and calls [collections.Change]. If
 // the argument checksTTLs is set, it refuses a change that breaks the rules for maximum TTLs.

@@ -18,8 +18,9 @@ import (
 // over or removed, if the request asks for that; finish saves the report; and announceEnd announces
 // it. Only then can another operation start.
 
-// endStep is the message that starts the next step in ending a rebalance, once work outside the
-// mailbox is done.
+// endStep is a message that the orchestrator sends itself while it ends a rebalance. Some steps of
+// that, such as removing nodes or saving the report, run in a background goroutine. When the
+// goroutine is done, this message makes the orchestrator call the next step with the report.
 type endStep struct {
 	step   func(c *actors.Context, report cluster.Report)
 	report cluster.Report
@@ -85,9 +86,11 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 			continue
 		}
 		o.log.Warn("node_not_removed", "node", name, "err", err)
-		// Two failures don't fail the rebalance. If the rebalance only covered some buckets, the
-		// other buckets may still use the node. And if the rebalance is part of a reconciliation,
-		// the reconciliation's next step tries the removal again, and reports the result.
+		// In two cases, the rebalance doesn't fail although the node remains:
+		//
+		//   - The rebalance only covered some buckets, and the other buckets still use the node.
+		//   - The rebalance is part of a reconciliation, whose next step tries the removal again and
+		//     reports the result.
 		isExpected := len(order.Buckets) > 0 && errors.As(err, new(*cluster.NodeInUseError))
 		if failure == nil && !isExpected && order.Kind != rebalancer.Reconciliation {
 			failure = fmt.Errorf("node %s was not removed: %w", name, err)
@@ -124,8 +127,10 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
-	// Keep the janitor's reservations if the rebalance failed because of diverged copies. The
-	// operator will decide about those copies, and then start the rebalance again.
+	// The janitor has reserved the old copies on returning nodes, which means that it doesn't delete
+	// them, in case a move can reuse them. End those reservations, unless the rebalance failed
+	// because of diverged copies. In that case the operator will decide about the diverged copies,
+	// and then start the rebalance again.
 	if !errors.As(report.Err, new(*cluster.DivergedCopies)) {
 		o.Janitor.EndReservations()
 	}

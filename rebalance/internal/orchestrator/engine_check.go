@@ -89,9 +89,10 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.newID = found.Engine
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
-	// When the change comes from a list of all wanted nodes, the engine may sit at another member's
-	// former address, and may have been taken for that member. So the fact that the engine has
-	// served as a member doesn't show which node it belongs to.
+	// Normally, an engine that has already served as a member, and has a different ID than this
+	// node's engine, must belong to another node. That doesn't hold for a change that comes from
+	// [Control.FollowNodes]. The node's engine may have restarted at another member's former address,
+	// and the manager may have used it there under that member's name.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}
@@ -154,9 +155,9 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 	return "", silent
 }
 
-// RefuseLiveEngine returns an error for a member's new address if the cluster's engine still
-// answers at the member's old address. The exception is when both addresses lead to that same
-// engine. RefuseLiveEngine only checks: it changes no node.
+// RefuseLiveEngine checks whether a member may move to the new address addr. It returns an error if
+// one of this cluster's engines still answers at the member's old address, unless the new address
+// leads to that same engine. It changes no node.
 func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, addr string) error {
 	old, _ := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, member.SystemAddr()) // the caller vouches for a silent address
 	if old.ClusterUUID != c.Engines.Identity.Load().UUID {
@@ -203,10 +204,13 @@ func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// lacksCopies returns why an engine's copies are not those of the member called name, or "". The
-// parameter at is the node name under which the engine is reached. lacksCopies waits for a
-// restarted engine's warm-up. If the engine could also belong to a member listed in others, it is
-// assigned to the member whose states in the map best match its copies.
+// lacksCopies checks whether an engine has the vbucket copies of the member with the given name. It
+// returns "" if so, and otherwise says why not. The engine is reached under a temporary node name,
+// which is the third parameter. If the engine has restarted, lacksCopies waits for its warm-up.
+//
+// The last parameter lists other members that the engine might belong to. The check also fails if
+// the states of the engine's copies match what the map assigns to one of those members better than
+// what it assigns to the named member.
 func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {
@@ -253,8 +257,9 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 	return "", nil
 }
 
-// copiesAt asks an engine for its copies of a bucket. If the engine does not have the bucket, the
-// bucket is created to load its files, and deleted again if it is empty.
+// copiesAt returns a bucket's copies on the engine that is reached under the given node name. An
+// engine only reports the copies of a bucket that it has loaded. So if the engine doesn't have the
+// bucket, copiesAt creates it there, and deletes it again if it turns out to have no copies.
 func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) (copies map[uint16]kv.VBucketInfo, err error) {
 	config, err := c.Creator.Config(ctx, doc.Name)
 	if err != nil {

@@ -24,15 +24,16 @@ type addressFacts struct {
 	exchanged bool
 	// usedAsMember means that the engine that was found has served as a member since it started.
 	usedAsMember bool
-	// taken is set if the engine that was found belongs to another cluster. sameAsMember is set if
-	// it belongs to a member whose address doesn't change.
+	// taken is set if the engine at the new address belongs to another cluster. sameAsMember is set
+	// if that engine belongs to another member of this cluster, whose address the edit doesn't
+	// change.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
 	// mismatch and unreachable are the results of [Control.checkPorts].
 	mismatch    string
 	unreachable map[string]error
-	// The field probed means that the new agent has been asked what runs at the node's old address.
-	// The field oldRuns means that the agent has found the old engine there.
+	// probed means that the manager has asked the node's new agent to check the node's old address.
+	// oldRuns means that the node's old engine still answered there.
 	probed, oldRuns bool
 }
 
@@ -71,7 +72,8 @@ func (f *addressFacts) decide() (addressVerdict, error) {
 	case moved && (f.oldAnswers || f.oldRuns):
 		return another("the node still answers at " + f.from.Addr)
 	case moved && !f.probed && !f.exchanged && f.from.Agent != "" && f.oldID != "":
-		// perhaps only the old agent is down, or cut off from the manager
+		// The old engine hasn't answered, but it may still be running: perhaps only its agent is down,
+		// or is cut off from the manager.
 		return probeOldAddress, nil
 	case f.oldAnswers && f.oldID != "" && f.to.Agent == "" && f.to.SystemPort != f.from.SystemPort:
 		return another("a different KV engine answers at " + f.to.SystemAddr())

@@ -20,9 +20,12 @@ import (
 // Another cluster may have the same node names, buckets and maps. It can't have the same failover
 // logs, because the UUIDs in those logs are random.
 
-// FindData asks each wanted node that has a member's name whether it has that member's data. The
-// result silent has an error for each node that can't answer the question yet. A node that doesn't
-// have the data isn't claimed for this cluster, so it can still join another one.
+// FindData checks whether the wanted nodes have the data of the members with the same names. It
+// skips wanted nodes whose names no member has. The first result has the answers, by node. The
+// second has an error for each node that can't be checked yet.
+//
+// A node that doesn't have the data isn't claimed for this cluster, so it can still join another
+// one.
 func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData map[string]bool, silent map[string]error, err error) {
 	var changes addressChanges
 	for _, to := range wanted {
@@ -36,8 +39,8 @@ func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData 
 	names := changes.names()
 	hasData, silent = engineconn.Each(names, func(name string) (bool, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// Use a temporary name that differs from the one for changes of address, because such a
-		// change may be running at the same time.
+		// A real change of address for this node may be running at the same time, and would use the
+		// same temporary name. Add a suffix to keep the two apart.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		defer c.Engines.Forget(trial.Name)
@@ -53,8 +56,9 @@ func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData 
 	return hasData, silent, context.Cause(ctx)
 }
 
-// hasDataOf reports whether an engine has a member's data. The argument trial is the temporary node
-// name under which that engine is reached.
+// hasDataOf reports whether the engine at a member's wanted address has that member's data. The
+// member's own name still resolves to its old address, so the engine is reached under the temporary
+// node name in trial.
 func (c *Control) hasDataOf(ctx context.Context, member, trial string) (bool, error) {
 	ctx, cancel := trialContext(ctx) // a warm-up continues, and a later call finds it complete
 	defer cancel()

@@ -43,7 +43,8 @@ func (c *Control) KeepCopy(
 	if err := chains.CheckConsent(doc, found, choice.AllowLoss); err != nil {
 		return nil, err
 	}
-	// A manager of release 0.8 that continues this rebalance only fills the empty replica slots.
+	// RebuildOnly is set for managers of release 0.8, which don't know KeepCopy. If such a manager
+	// continues this rebalance, it then only fills the empty replica slots.
 	order := rebalancer.Order{
 		Kind: rebalancer.KeepCopy, Chosen: chains, AllowsLoss: choice.AllowLoss,
 		Request: cluster.Request{Buckets: []string{bucket}, RebuildOnly: true},
@@ -59,9 +60,9 @@ func (c *Control) KeepCopy(
 		if d.Kind == cluster.DiffersBehind && d.Active == choice.Node && found[d.VB].IsUnreadable(d.Active) {
 			continue // the replica can't catch up until the unreadable documents are gone
 		}
-		// The other copies must have caught up too. Until they have, the active may still have
-		// pending durable writes that it inherited. It would abort those writes when it no longer
-		// has enough replicas for a majority.
+		// The copies that will be replaced must have caught up too. Until they have, the active may
+		// still have pending durable writes from before it became active. It would abort those writes
+		// as soon as deleting a replica leaves it with too few for a majority.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {
 			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, cmp.Or(d.Replica, choice.Node), cluster.ErrNotInSync, d.Text)
 		}
@@ -121,7 +122,9 @@ func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, cha
 	return warnings, err
 }
 
-// lossWarnings says what is lost, or can't be saved, if node's copies of vbs are kept.
+// lossWarnings returns warnings for an operator who wants to keep the given node's copies of the
+// vbuckets in vbs. They say which documents may be lost, and which of the other copies can't be
+// saved before they are deleted.
 func (c *Control) lossWarnings(doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) (warnings []string) {
 	for _, vb := range vbs {
 		if cost := found[vb].Cost(doc.Map[vb], node); cost != "" {

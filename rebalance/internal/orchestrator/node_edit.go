@@ -75,14 +75,16 @@ type addressChange struct {
 	// at the new addresses. gaveID means that the engine at the new address had no ID, and was
 	// given one.
 	sameEngine, sameAgent, gaveID bool
-	// isFollowed means that the change comes from a list of all wanted nodes. isVacated means that
-	// this list assigns the old address to another node. isDisplaced means that the new address is
-	// a placeholder that leads nowhere.
+	// isFollowed means that the change comes from [Control.FollowNodes], which is given the addresses
+	// of all nodes at once. isVacated means that the same call assigns this node's old address to
+	// another node. isDisplaced means that this node only moves to free its address for another node:
+	// its new address is a placeholder that leads nowhere.
 	isFollowed, isVacated, isDisplaced bool
 }
 
-// leavesEngine reports whether the node may leave a running engine behind at its old address. The
-// caller vouches that the old engine and its agent have stopped.
+// leavesEngine reports whether the node gets both a new address and another engine, so that its old
+// engine might still be running at the old address. The manager can't rule that out. Whoever
+// requests the change has to guarantee that the old engine and its agent have stopped.
 func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
 // trial returns the node at its new addresses under a temporary name, because its own name still
@@ -175,7 +177,8 @@ func (c *Control) leadAgents(ctx context.Context, changes addressChanges) error 
 	return nil
 }
 
-// applyAddresses carries out changes that have been checked.
+// applyAddresses gives nodes their new addresses. The changes must have passed
+// [Control.checkAddressChanges].
 func (c *Control) applyAddresses(
 	ctx context.Context, docs []store.BucketDoc, changes addressChanges, edits map[string]cluster.NodeEdit,
 ) (err error) {
@@ -224,7 +227,9 @@ func (c *Control) applyAddresses(
 	return nil
 }
 
-// withdrawIDs removes the IDs that a failed edit has given to engines.
+// withdrawIDs cleans up after changes of address that were refused or have failed. Checking a new
+// address gives the engine there an identity if it has none. withdrawIDs removes those identities
+// again, so that other clusters can use the engines.
 func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 	for _, ac := range changes {
 		if ac.gaveID {
@@ -237,9 +242,11 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 }
 
 // stopReplications stops the replications into a node whose address is about to change. Otherwise
-// the old and the new agent would keep closing each other's replications. If the old agent doesn't
-// answer and the node gets another engine, stopReplications instead waits until the old agent's
-// session has expired, which makes that agent drop its queued commands.
+// the node's old and new agent would keep closing each other's replications.
+//
+// If the old agent doesn't answer and the node gets another engine, the change can still go ahead.
+// In that case stopReplications waits until the manager's session with the old agent has expired,
+// because the agent then drops the commands that it has queued.
 func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
 	defer c.Janitor.Repairer.StreamsInterrupted(name)
@@ -250,7 +257,8 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		// the workers carry on with the new address
+		// Don't try to stop the workers through an agent that isn't connected. They carry on with the
+		// node's new address.
 		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) {
 			err = errAgentSilent
 			break

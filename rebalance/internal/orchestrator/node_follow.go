@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// Use a temporary name that differs from the one for changes of address, because such a
-		// change may be running at the same time.
+		// A real change of address for this node may be running at the same time, and would use the
+		// same temporary name. Add a suffix to keep the two apart.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
@@ -121,10 +121,15 @@ func displace(from cluster.Node) addressChange {
 	return addressChange{from: from, to: to, isDisplaced: true}
 }
 
-// possible returns the changes that weren't refused. If one of them takes another member's address,
-// the result also has a change that displaces that member. The only proof that a node has taken an
-// address is that its vbucket copies are found there. So a node without data can't displace a
-// member with data, and is added to the map refused instead.
+// possible returns the changes of address that can be carried out: those whose nodes have no entry
+// in the map refused.
+//
+// If such a change takes the address of another member, that member has to make way. The result
+// then also has a change that gives that member a placeholder address.
+//
+// But a node without data can't take the address of a member with data. The only proof that a node
+// has really moved to an address is that its vbucket copies are found there, and this node has
+// none. possible refuses such a change, and adds the reason to the map refused.
 func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges

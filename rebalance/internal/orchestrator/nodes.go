@@ -158,8 +158,8 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		return err
 	}
 	c.log.Info("node_added_back", "node", name)
-	// If its failover was refused for some vbuckets of a bucket, the node is still one of the
-	// bucket's servers.
+	// The node may still be a server of some buckets, if its failover was refused for some of their
+	// vbuckets. Start the workers of those buckets on the node.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
 			err = errors.Join(err, c.Workers.Start(ctx, doc.Name, []string{name}))
@@ -212,9 +212,11 @@ func (c *Control) failoverCall(request catalog.Failover) operationCall {
 	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
 }
 
-// refuseWaiting refuses to rebalance a bucket that is waiting for a failed-over node to return,
-// because the node's failover has skipped that bucket. Such a rebalance would either fail, or
-// remove the bucket's data from that node. It would also cancel the rebuild of the other buckets.
+// refuseWaiting refuses to rebalance a bucket that still depends on a failed-over node. A failover
+// can skip a bucket, which then keeps its copies on the node, and waits for the node to return.
+//
+// A rebalance of that bucket would either fail, or remove the bucket's data from the node. It would
+// also cancel the rebuild of the other buckets' replicas.
 func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) error {
 	if len(c.Members.FailedOver()) == 0 {
 		return nil
@@ -290,8 +292,8 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 		return nil, errBucketBeingCreated
 	}
 	nodes = lists.Union(nodes)
-	// Force skips the check for nodes that are out of memory or disk space. The rebalance makes
-	// that check itself.
+	// Force makes Check accept a failover that promotes copies on nodes that are out of memory or
+	// disk space. A graceful failover begins with a rebalance, which checks for such nodes itself.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
@@ -350,8 +352,9 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	return err
 }
 
-// dropDuplicateName removes a node's name from all buckets if its KV engine is also a member under
-// another name.
+// dropDuplicateName prepares the removal of a member whose KV engine is also an active member under
+// another name. In all buckets, it replaces the given name with that other name, so that no bucket
+// needs the member any more. It does nothing for other members.
 func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 	var names *cluster.TwoNamesError
 	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {
@@ -375,7 +378,8 @@ func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 	return nil
 }
 
-// mergeNames replaces a member with another one that is the same KV engine.
+// mergeNames is for two member names that lead to the same KV engine. In a bucket's servers and
+// maps, it replaces the first of the two names with the second.
 func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) error {
 	_, err := c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
 		rename := func(node string) string {

@@ -25,10 +25,12 @@ import (
 // no such mark. It is only noticed when the nodes turn out to have a newer map, and its records are
 // corrected when an operator adopts that map.
 
-// DoubtRestoredRecords discards or corrects the records that are dangerous in an older store. It
-// does nothing unless the store has buckets that were restored, and haven't been confirmed or
-// adopted since. It must be called before any process starts, because the processes resume the
-// stored work, and confirm buckets.
+// DoubtRestoredRecords discards or corrects the records that would do harm if they are outdated,
+// such as those of unfinished operations. It only acts if the store was restored from a backup, and
+// has buckets that haven't been confirmed as up to date or adopted since.
+//
+// It must be called before any process starts. The processes would resume the unfinished
+// operations. They would also confirm the buckets, after which DoubtRestoredRecords does nothing.
 func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	restored, err := c.Buckets.Copied(ctx)
 	if err != nil || len(restored) == 0 {
@@ -49,7 +51,9 @@ func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	return c.discardPendingWork(ctx)
 }
 
-// doubtRecordsOf corrects the records of one bucket, except for its erasures.
+// doubtRecordsOf corrects those records of a bucket that may be false in an outdated store: what
+// the janitor knows about the bucket's replicas, and the history of its maximum TTLs. The caller
+// has to deal with the bucket's pending flushes and deletions.
 func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
 	if err := c.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err
@@ -57,8 +61,9 @@ func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error
 	return c.Creator.DoubtTTLHistory(ctx, doc.Name)
 }
 
-// discardPendingWork keeps the manager from continuing any operation that the store shows as
-// unfinished. An operator may have completed or stopped it since, and then undone its effects.
+// discardPendingWork keeps the manager from continuing any operation that an outdated store shows
+// as unfinished. The operation may have been completed or stopped after the store was copied, and
+// an operator may even have undone its effects since.
 func (c *Control) discardPendingWork(ctx context.Context) error {
 	record, isRecorded, err := c.records.running(ctx)
 	if err == nil && isRecorded && record.Unfinished != nil {
@@ -77,13 +82,14 @@ func (c *Control) discardPendingWork(ctx context.Context) error {
 	})
 }
 
-// correctMemberships finds the members that were failed over or added back after the store was
-// copied. It must be called once the adopted map is in the store.
+// correctMemberships updates the store for members that were failed over or added back after the
+// store was copied. It must be called once the adopted map is in the store. There are two cases:
 //
-// A failed-over member that has copies in that map is in use again, and the next rebalance would
-// otherwise empty it. Conversely, an active member that no bucket needs may have been failed over
-// without its engine noticing. That member must be marked as failed over, because the janitor only
-// demotes leftover active copies on failed-over members.
+//   - A member that the store lists as failed over has copies in the adopted map. It is in use
+//     again, so it is marked as active. Otherwise the next rebalance would move its copies away.
+//   - A member that the store lists as active is needed by no bucket. It may have been failed over
+//     without its engine noticing, and still have active copies. If so, it is marked as failed
+//     over, because the janitor only sets such leftover copies to dead on failed-over members.
 func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketDoc) error {
 	docs, err := a.Buckets.List(ctx)
 	if err != nil {
@@ -116,8 +122,9 @@ func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketD
 	})
 }
 
-// mayHaveStrayActives reports whether a node has an active copy outside its vbucket's chain, or
-// can't show that it has none.
+// mayHaveStrayActives reports whether a node may have an active copy of a vbucket whose chain
+// doesn't include the node. If the node is permanently gone or can't be queried, it is assumed to
+// have one.
 func (a *adoption) mayHaveStrayActives(ctx context.Context, docs []store.BucketDoc, node string) bool {
 	if slices.Contains(a.without, node) {
 		return true

@@ -35,13 +35,14 @@ type orchestrator struct {
 	// confirmingTTLs means that [orchestrator.confirmTTLs] is running.
 	confirmingTTLs bool
 
-	// retryAt is when the pending retry starts. heldRetry is a retry that became due during a
-	// maintenance window.
+	// retryAt is when the pending retry is due. If a retry becomes due during a maintenance window,
+	// its timer's message is kept in heldRetry, and handled when the window ends.
 	retry     *retryMachine
 	retryAt   time.Time
 	heldRetry *retryDue
-	// inherited is the ID of the rebalance that the previous manager left unfinished, until it has
-	// ended or was abandoned.
+	// inherited is the ID of a rebalance that the previous manager left unfinished, and that this
+	// manager is continuing. It is cleared when the continued rebalance ends, or when this manager
+	// gives up on continuing it.
 	inherited string
 
 	// window is the open maintenance window, if any, and maintenanceTimer identifies the current
@@ -54,7 +55,7 @@ type orchestrator struct {
 // cover all the replications that crash when a node dies.
 const crashDelay = 500 * time.Millisecond
 
-// Name is the name of the process.
+// Name is the name under which the orchestrator's process is registered.
 const Name = "orchestrator"
 
 // The messages of the orchestrator. It also takes an [operationCall], a [controlCall], and a
@@ -278,7 +279,8 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case endStep:
 		m.step(c, m.report)
 	case commandRecorded:
-		// ErrNotFound and ErrConflict only mean that the rebalance has ended.
+		// Storing the command fails with ErrNotFound or ErrConflict if the rebalance has already ended.
+		// That needs no warning.
 		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) && !errors.Is(m.err, store.ErrConflict) {
 			o.log.Warn("order_not_recorded", "rebalance_id", m.call.run, "err", m.err)
 		}
@@ -461,11 +463,13 @@ func (o *orchestrator) publishState() {
 
 // Every request needs a timeout, but the following ones are backstops that should never expire.
 const (
-	// controlBackstop bounds the wait for an aborted move, which has watchdogs of its own.
+	// controlBackstop is the timeout of a command to the rebalancer. The slowest command is the abort
+	// of a move, which waits for the move to end, and the move's own timeouts expire sooner.
 	controlBackstop = time.Hour
 	// janitorBackstop bounds a run of the janitor, whose steps all have shorter timeouts.
 	janitorBackstop = time.Hour
-	// interruptBackstop bounds the wait for the janitor to stop. All its waits can be cancelled.
+	// interruptBackstop is the timeout for interrupting the janitor. The janitor should stop much
+	// sooner, because everything that it waits for can be cancelled.
 	interruptBackstop = time.Minute
 )
 

@@ -21,12 +21,13 @@ type orchestratorMachine struct {
 	janitorRunning bool
 	// thisRunFor and nextRunFor are the callers that wait for the janitor's current and next run.
 	thisRunFor, nextRunFor []int
-	// rerun is why the janitor has to run once more, or empty. rerunOf lists the buckets for that
-	// run; nil means all.
+	// rerun is the reason for the janitor run that is queued, or "" if none is queued. rerunOf lists
+	// the buckets that the queued run has to cover; nil means all.
 	rerun   string
 	rerunOf []string
-	// outdated means that a run for [janitor.ReasonOutdated] is queued. It is the only kind of run
-	// that doesn't wait for a rebalance to end.
+	// outdated means that a janitor run for [janitor.ReasonOutdated] is queued. Such a run only stops
+	// a returning node from serving outdated copies. Unlike all other janitor runs, it doesn't wait
+	// for a rebalance to end.
 	outdated bool
 	// retries is how many more times a failed janitor run is retried early, without waiting for the
 	// usual interval, because a restarted engine may still be refusing clients.
@@ -34,8 +35,8 @@ type orchestratorMachine struct {
 	// inMaintenance means that a maintenance window is open, so the janitor does not run
 	// automatically.
 	inMaintenance bool
-	// followUps is how many periodic runs are allowed during the window, to finish the repair of a
-	// node with a new address.
+	// followUps is how many more periodic janitor runs are allowed despite the maintenance window.
+	// They finish the repair of a node whose address has changed during the window.
 	followUps int
 
 	// operation is the current failover or change of members. The field begun means that the
@@ -262,16 +263,17 @@ func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEff
 // would keep the janitor running for the whole window.
 const maxFollowUps = 30
 
-// handleMovedNodeUp repairs a node that has become reachable at its new address during a
-// maintenance window. The run that followed the change of address may have come too early.
+// handleMovedNodeUp runs the janitor for a node that has become reachable at its new address during
+// a maintenance window. The janitor has already run once after the change of address, but the node
+// may not have been reachable yet at that time.
 func (m *orchestratorMachine) handleMovedNodeUp() []orchestratorEffect {
 	m.retries, m.followUps = restartRetries, maxFollowUps
 	return m.wantJanitor(0, reasonMembers)
 }
 
-// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. It
-// is short because the cluster only counts as healthy once a run has found that the replicas have
-// caught up.
+// catchUpInterval is the longest time between two janitor runs while replicas are catching up with
+// their actives. The cluster only counts as healthy again once a janitor run has seen that they
+// have caught up. A long interval would delay that.
 const catchUpInterval = 2 * time.Second
 
 // restartRetries limits the janitor's early retries after an engine's restart, because the failure
@@ -331,7 +333,8 @@ func (m *orchestratorMachine) next() []orchestratorEffect {
 type operation struct {
 	ID    int
 	State cluster.State // FailingOver or ChangingMembers
-	// Run is the ID of the graceful failover that this operation completes, if any.
+	// Run is only set for the failover that ends a graceful failover. It is the ID of the rebalance
+	// that has moved the active copies off the nodes beforehand.
 	Run string
 }
 

@@ -34,8 +34,8 @@ func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, e
 	}
 	checking, cancel := context.WithTimeout(ctx, rebuildRoomTimeout)
 	defer cancel()
-	// As for any rebalance, the request is only refused here if a shortage is certain. The run
-	// itself reports unresponsive nodes.
+	// As for any rebalance, only refuse the request if a node certainly lacks memory or disk space.
+	// Ignore other errors, such as a timeout: the rebuild itself reports nodes that don't answer.
 	if err := c.Planner.CheckRebuildRoom(checking, docs, order.Rebuild, order.Avoid); errors.As(err, new(*cluster.NoRoomError)) {
 		return nil, err
 	}

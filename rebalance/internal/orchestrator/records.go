@@ -38,7 +38,8 @@ const (
 
 // storedReport is a report together with its error, which the report's own JSON omits.
 //
-// An older copy of the store only lacks the later reports, and no change to a node depends on one.
+// These records need no correction if the store is replaced with an older copy. The copy merely
+// lacks the later reports, and the manager never changes a node because of a report.
 type storedReport struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -47,9 +48,10 @@ type storedReport struct {
 
 // runningRecord is the record of a running rebalance, with its report so far.
 //
-// In an older copy of the store, the rebalance may have ended long ago, and the nodes that it was
-// removing may be in use again. So the field Unfinished is cleared, and the rebalance is only
-// reported as interrupted: see [Control.discardPendingWork].
+// If the store is replaced with an older copy, the rebalance in this record may have ended long
+// ago, and the nodes that it was removing may be in use again. It must not be continued then. So
+// [Control.discardPendingWork] clears the field Unfinished, and the rebalance is only reported as
+// interrupted.
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -74,8 +76,9 @@ type records struct {
 	lastStored atomic.Pointer[reportSummary]
 }
 
-// save stores a report, deletes the record of the running rebalance, and finally calls the function
-// that is passed as its second argument. Wait for r.saving before closing the store.
+// save stores a report and deletes the record of the running rebalance, in the background.
+// Afterwards it calls the given function, even if a write has failed. Wait for r.saving before
+// closing the store.
 func (r *records) save(report cluster.Report, then func()) {
 	r.inBackground(func() {
 		defer then()
@@ -206,7 +209,8 @@ func (r *records) lastReport(ctx context.Context) (*cluster.Report, error) {
 	return nil, nil
 }
 
-// saveRunning records that a rebalance runs. next is nil if another manager could not continue it.
+// saveRunning writes the record of a running rebalance. The last parameter is the state that
+// another manager needs to continue the rebalance, or nil if the rebalance can't be continued.
 func (r *records) saveRunning(ctx context.Context, kind rebalancer.Kind, report cluster.Report, next *unfinishedRebalance) error {
 	value, err := json.Marshal(runningRecord{Schema: recordSchema, Report: report, Kind: kind, Unfinished: next})
 	if err != nil {
@@ -217,8 +221,9 @@ func (r *records) saveRunning(ctx context.Context, kind rebalancer.Kind, report 
 	return r.put(ctx, runningKey, value)
 }
 
-// Begin records that a rebalance is running. If the next manager would continue the rebalance,
-// Begin also records the state needed to do so.
+// Begin writes the record of a rebalance that is starting. If the rebalance should be continued
+// after the loss of this manager, the record includes the state that the next manager needs for
+// that.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
 	report.RetryOf = request.First
 	if request.Kind.Automatic() { // the next manager restarts automatic rebalances from the cluster document
@@ -248,9 +253,9 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	return r.saveRunning(ctx, request.Kind, report, next)
 }
 
-// Update updates the report in the record of the running rebalance. A missing record means that the
-// rebalance has ended. The record is rewritten for each bucket that is rebalanced, so it must stay
-// small.
+// Update replaces the report in the record of the running rebalance. It fails if the record no
+// longer exists, which means that the rebalance has ended. It leaves the list of moves out of the
+// report, because the record is rewritten for each bucket, and so must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
 	return r.editRunning(ctx, report.ID, func(record *runningRecord) {
 		report.RetryOf = record.Report.RetryOf
@@ -359,8 +364,8 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
 	if i := ended(record.Report.ID); recorded && i >= 0 {
 		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
-			// an earlier manager wrote the report, but was lost before it could continue the
-			// rebalance
+			// An earlier manager has already reported this rebalance as interrupted, but was lost before
+			// it could continue it. Continue it now, without a second report.
 			return runningRecord{Report: known[i], Kind: record.Kind, Unfinished: record.Unfinished}, false, nil
 		}
 		// The rebalance ended properly, and only the record was left.
@@ -427,25 +432,29 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 
 // unfinishedRebalance has the state that the next manager needs to restart a rebalance.
 type unfinishedRebalance struct {
-	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep lists the nodes
-	// explicitly, because other nodes may have been added since the rebalance began.
+	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. But if the order's Keep was
+	// empty, which means all nodes, Keep lists them by name here. Otherwise the continued rebalance
+	// would also use nodes that were added after it first began.
 	Keep     []string `json:"keep,omitempty"`
 	Buckets  []string `json:"buckets,omitempty"`
 	Graceful []string `json:"graceful,omitempty"`
 	Remove   []string `json:"remove,omitempty"`
-	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager of a release
-	// before 0.8 ignores these two fields, and does an ordinary rebalance over the nodes in Keep.
-	// That rebalance uses the same nodes as the rebuild would.
+	// RebuildOnly is as in [cluster.Request], and Leaving as in [planner.Avoid].
+	//
+	// Releases before 0.8 don't know these two fields. If such a manager continues a rebuild, it runs
+	// an ordinary rebalance over the nodes in Keep instead, which are the same nodes that the rebuild
+	// would have used.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
-	// Chosen and RefusesExpiry are as in the order. Since 0.9.
+	// Chosen and RefusesExpiry are as in [rebalancer.Order]. Since 0.9.
 	Chosen        rebalancer.Chosen `json:"chosen,omitempty"`
 	RefusesExpiry bool              `json:"refuses_expiry,omitempty"`
-	// AllowsLoss is as in the order. Since 1.0.
+	// AllowsLoss is as in [rebalancer.Order]. Since 1.0.
 	AllowsLoss bool `json:"allows_loss,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
-	// First is the ID of the original rebalance, if this one continues or retries an earlier one.
+	// First is set if this rebalance continues or retries an earlier one. It is the ID of the first
+	// rebalance in that series.
 	First string `json:"first,omitempty"`
 	// Fruitless counts the consecutive managers that were lost before they completed a single move.
 	Fruitless int `json:"fruitless,omitempty"`
@@ -483,8 +492,8 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 	return u
 }
 
-// order returns the order that starts the rebalance again. It takes the kind from fields that every
-// release stores.
+// order returns the order that starts the rebalance again. Releases before 0.9 don't store the kind
+// of a rebalance, so order infers the kind from the fields Graceful, RebuildOnly and Chosen.
 func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
 		Kind:     rebalancer.Rebalance,
@@ -519,8 +528,9 @@ func (u *unfinishedRebalance) setTarget(bucket string, target vbmap.Map) {
 	u.Targets[bucket] = target
 }
 
-// shouldRestart updates Fruitless, and reports whether to restart the rebalance. report says how
-// far it got before it was interrupted.
+// shouldRestart reports whether to restart an interrupted rebalance, whose progress is in the given
+// report. It doesn't restart one that was told to stop, or one that [maxFruitless] managers in a
+// row have run without completing a move. It updates u.Fruitless, which counts those managers.
 func (u *unfinishedRebalance) shouldRestart(report cluster.Report) bool {
 	u.Fruitless++
 	if report.Moves > 0 {

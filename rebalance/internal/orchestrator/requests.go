@@ -194,7 +194,8 @@ func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*R
 	if request.RebuildOnly {
 		return c.rebuild(ctx, request)
 	}
-	// If the store can't be read now, the rebalancer checks each bucket, and reports any error.
+	// Ignore other errors, such as a store that can't be read just now. The rebalancer repeats this
+	// check for each bucket, and reports any error then.
 	if err := c.checkExpiry(ctx, request); errors.Is(err, cluster.ErrExpiryNotConfirmed) {
 		return nil, err
 	}
@@ -222,7 +223,8 @@ func (c *Control) checkRequest(request cluster.Request) (cluster.Request, error)
 	return request, nil
 }
 
-// run starts a rebalance. Its origin is taken from ctx, or else from order.
+// run starts a rebalance. Who has requested it, and why, is taken from the [cluster.Origin] in ctx.
+// If ctx doesn't say, the order's fields Who and Reason apply.
 func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error) {
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
 	order.Who, order.Reason = origin.Who, origin.Reason
@@ -323,7 +325,8 @@ func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) e
 	return c.SetThrottle(ctx, throttle)
 }
 
-// ResumeThrottle restores the throttle that a command has set under an earlier manager.
+// ResumeThrottle restores a throttle that an operator has set with [Control.KeepThrottle] under an
+// earlier manager. It does nothing if the throttle in the configuration has changed since then.
 func (c *Control) ResumeThrottle(ctx context.Context) error {
 	doc, _, err := c.Members.Read(ctx)
 	if err == nil && doc.Throttle != nil && doc.Throttle.Instead == c.Settings.Load().Throttle {

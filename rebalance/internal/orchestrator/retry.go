@@ -41,8 +41,9 @@ func (o *orchestrator) resume(c *actors.Context, report cluster.Report, u *unfin
 	}))
 }
 
-// forgetInherited deletes the record of the previous manager's rebalance, unless the record of a
-// later rebalance has replaced it.
+// forgetInherited deletes the stored record of the rebalance that the previous manager left
+// unfinished, so that no later manager continues it. If the store has the record of a later
+// rebalance by now, that record stays.
 func (o *orchestrator) forgetInherited() {
 	if o.inherited != "" {
 		o.records.forget(o.inherited)

@@ -31,7 +31,8 @@ type retryOperation struct {
 	Request  rebalancer.Order
 	Type     cluster.RebalanceType
 	Check    retryCheck
-	// Interrupted means that the rebalance did not fail: its manager was lost.
+	// Interrupted means that the rebalance is restarted because its manager was lost, rather than
+	// because it failed.
 	Interrupted bool
 }
 
@@ -66,8 +67,9 @@ type (
 		After time.Duration
 		Timer int
 	}
-	// startRetry starts the rebalance again. The process calls retryMachine.recordRetry, and then
-	// handleStarted or handleRefusal.
+	// startRetry starts the rebalance again. The orchestrator first passes the new rebalance's ID to
+	// retryMachine.recordRetry. It then calls retryMachine.handleStarted if the rebalance has
+	// started, or retryMachine.handleRefusal if it could not start.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.
 	retryGivenUp struct {
@@ -165,7 +167,7 @@ func (m *retryMachine) handleDue(timer int) []retryEffect {
 	return []retryEffect{readRetryCheck{m.wanted.Request}}
 }
 
-// recordRetry records which run retries the operation.
+// recordRetry records that the pending retry is starting, as the rebalance with the given ID.
 func (m *retryMachine) recordRetry(run string) { m.state, m.run = cluster.RetryInProgress, run }
 
 // handleRefusal handles a retry that could not start.

@@ -28,7 +28,8 @@ type Run struct {
 	parts        *Parts
 }
 
-// RunEvent is a [cluster.RebalanceStarted] or [cluster.RebalanceEnded], with the kind of the run.
+// RunEvent reports the start or the end of a rebalance, together with the kind of the rebalance.
+// Its field Event is a [cluster.RebalanceStarted] or a [cluster.RebalanceEnded].
 type RunEvent struct {
 	Kind  rebalancer.Kind
 	Event cluster.Event
@@ -44,7 +45,7 @@ func (r *Run) Warning() string { return r.warning }
 // Started is when the rebalance was accepted.
 func (r *Run) Started() time.Time { return r.started }
 
-// ID identifies the rebalance in its report and in every line of its log.
+// ID returns the ID of the rebalance, which appears in its report and in all its log lines.
 func (r *Run) ID() string { return r.id }
 
 // Progress yields the progress each time it changes, until the rebalance ends. A slow consumer
@@ -128,8 +129,8 @@ type controlCall struct {
 	command rebalancer.Command
 }
 
-// controlResult returns the result of a command. The rebalancer may have exited before
-// the command arrived.
+// controlResult returns the error from the rebalancer's response to a command. If the rebalancer
+// had already exited when the command arrived, the error wraps [cluster.ErrNotRunning].
 func controlResult(r actors.Response) error {
 	if errors.Is(r.Err, actors.NoProcess) || errors.Is(r.Err, actors.Normal) {
 		return fmt.Errorf("%w: %w", cluster.ErrNotRunning, r.Err)

@@ -42,7 +42,9 @@ type ttlEdit struct {
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 
-// editTTLs calls edit while no other edit can change the limits of the bucket or its collections.
+// editTTLs takes the lock on a bucket's collections, and calls the given function with the bucket's
+// current maximum TTLs. The lock keeps other edits from changing the maximum TTLs of the bucket or
+// its collections meanwhile.
 func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit) error) error {
 	lock, err := c.Publisher.LockCollections(ctx, bucket)
 	if err != nil {
@@ -119,7 +121,8 @@ func (e ttlEdit) askServers(ctx context.Context) (map[string]nodes.Running, erro
 	})
 }
 
-// confirmServers returns an error unless all servers have at least the wanted limit.
+// confirmServers returns an error unless the bucket's maximum TTL on every server is at least as
+// high as the one in the given settings.
 func (e ttlEdit) confirmServers(ctx context.Context, wanted cluster.BucketSettings) error {
 	running, err := e.askServers(ctx)
 	var behind []string
@@ -135,7 +138,9 @@ func (e ttlEdit) confirmServers(ctx context.Context, wanted cluster.BucketSettin
 	return err
 }
 
-// recordRaise logs a warning, and stores it for the status, even if the caller has given up.
+// recordRaise records that a maximum TTL has been raised. It logs a warning about that and returns
+// it, and stores the time of the increase, so that the status can repeat the warning. It does so
+// even if ctx has ended. Set unconfirmed if some servers may still have the old maximum TTL.
 func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning string, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.RecordLimit)
 	defer cancel()
@@ -153,8 +158,8 @@ func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning str
 	})
 }
 
-// checkLimits refuses maximum TTLs that a newly built vbucket copy would apply wrongly, given the
-// history of earlier edits.
+// checkLimits refuses new maximum TTLs if a vbucket copy that is built later would expire documents
+// too early under them. That also depends on the earlier edits: see [maxttl.History.Check].
 func (e ttlEdit) checkLimits(next maxttl.Limits) error {
 	if err := e.history.Check(e.limits, next); err != nil {
 		return fmt.Errorf("%w: %w", cluster.ErrInvalidSetting, err)
@@ -184,7 +189,8 @@ func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 	return nil
 }
 
-// expiryCheckTimeout is how long a store that hangs may delay the start of a rebalance.
+// expiryCheckTimeout is the timeout of [Control.checkExpiry], which reads the store. It is short,
+// so that a store that hangs doesn't delay the start of a rebalance for long.
 const expiryCheckTimeout = time.Second
 
 // checkExpiry refuses a rebalance that would let documents expire early without consent.

@@ -26,8 +26,9 @@ import (
 // because a node may be down by then, and couldn't say what its copies have.
 
 type (
-	// ttlsModified asks the orchestrator to confirm the pending modifications. ttlsChecked means
-	// that an attempt to do so has ended.
+	// ttlsModified makes the orchestrator call [orchestrator.confirmTTLs], because a collection's
+	// maximum TTL has been modified. ttlsChecked reports that the background work of that call has
+	// ended.
 	ttlsModified struct{}
 	ttlsChecked  struct{ again bool }
 )
@@ -36,8 +37,9 @@ type (
 // edit can proceed without their answer.
 const branchesTimeout = 500 * time.Millisecond
 
-// confirmTTLs starts to confirm the pending modifications of all buckets. If that fails for a
-// bucket, it is tried again at the janitor's next tick.
+// confirmTTLs calls [Control.confirmTTLsOf] in the background for all buckets that have
+// collections. That records which modifications of maximum TTLs have reached the disks of all
+// copies. If it fails for a bucket, it is tried again at the janitor's next tick.
 func (o *orchestrator) confirmTTLs(c *actors.Context) {
 	if o.confirmingTTLs {
 		return
@@ -59,9 +61,12 @@ func (o *orchestrator) confirmTTLs(c *actors.Context) {
 
 var errEditedMeanwhile = errors.New("the collections were edited meanwhile")
 
-// confirmTTLsOf waits until all copies of a bucket have its pending modifications on disk, and then
-// records them as confirmed. It doesn't hold the bucket's lock while it waits, so that edits can go
-// on. If there was an edit meanwhile, it fails with [errEditedMeanwhile].
+// confirmTTLsOf waits until all copies of a bucket have persisted the latest modifications of its
+// collections' maximum TTLs. It then marks those modifications as confirmed in the bucket's
+// [maxttl.History].
+//
+// It doesn't hold the lock on the bucket's collections while it waits, so that edits can go on. If
+// there was an edit meanwhile, it fails with [errEditedMeanwhile].
 func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
 	if stored, err := c.Creator.Stored(ctx, bucket); err != nil || (stored.TTLHistory != nil && !stored.TTLHistory.IsPending()) {
 		return err
@@ -90,7 +95,9 @@ func (e ttlEdit) saveHistory(ctx context.Context, h maxttl.History) error {
 	return e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) { stored.TTLHistory = h })
 }
 
-// branches returns a checksum of the UUIDs of the active vbuckets, or 0 if a server doesn't answer.
+// branches returns a checksum of the failover log UUIDs of the bucket's active copies, or 0 if a
+// server doesn't answer. The checksum changes whenever a vbucket is flushed or recreated, which
+// [maxttl.History.After] needs to know.
 func (e ttlEdit) branches(ctx context.Context) uint32 {
 	ctx, cancel := context.WithTimeout(ctx, branchesTimeout)
 	defer cancel()

@@ -19,10 +19,12 @@ import (
 // is handled as soon as that run has ended. The rebuild or failback stays pending, so it starts
 // again later, unless the request cancels it.
 
-// ErrYielded is the error in the report of a rebalance that has yielded.
+// ErrYielded is the error in the report of an automatic rebuild or failback that was stopped to
+// make way for a more urgent request.
 var ErrYielded = fmt.Errorf("%w, to make way for a returning node or another rebalance", cluster.ErrStopped)
 
-// urgentCall wraps a call to which the running rebalance may have to yield.
+// urgentCall wraps a call that takes priority over an automatic rebuild or failback. If one is
+// running, the orchestrator stops it, and handles the call once it has ended.
 type urgentCall struct{ call any }
 
 type deferredCall struct {
@@ -72,8 +74,9 @@ func (o *orchestrator) handleDeferred(c *actors.Context) {
 	}
 }
 
-// checkBeforeYield returns why a node can't be added back, as far as that is known without stopping
-// the running rebalance.
+// checkBeforeYield returns an error if it is already clear that a node can't be added back, for
+// example because it is down. Adding a node back stops a running automatic rebuild or failback, so
+// this check comes first, to avoid stopping that rebalance in vain.
 func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
 	if err := c.call(ctx, idleCall{orYielding: true}); err != nil || c.CurrentRun() == nil {
 		return err

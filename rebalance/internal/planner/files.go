@@ -15,8 +15,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// ChooseFiles sets Files and NoFiles in the plans of a bucket that is configured to copy files. If
-// a precondition can't be checked, the copy uses DCP.
+// ChooseFiles decides, for each new copy in the plans, whether it is built by copying the active's
+// data file or over DCP. It records the decisions in the plans' fields Files and NoFiles. If a
+// precondition for copying the file can't be checked, the copy is built over DCP.
+//
+// It does nothing unless the bucket is configured to copy files.
 func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
 	config, err := p.Creator.Config(ctx, bucket)
 	if err == nil && config.Copy != cluster.CopyFiles {
@@ -52,9 +55,11 @@ func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string,
 	}), err
 }
 
-// fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads,
-// but a bucket worker only counts the downloads of its own bucket, so the node must not be
-// downloading for any other bucket.
+// fileSupport asks a node whether it can copy a bucket's files.
+//
+// A node that is downloading files for any of the buckets in others counts as unable to download.
+// All buckets share the engine's threads, but a bucket worker only counts the downloads of its own
+// bucket, so it couldn't take the other downloads into account.
 func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
 	support, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
 	if engineconn.WithoutBucket(err) {
@@ -80,7 +85,7 @@ func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others [
 // fileFacts are the inputs for deciding which new copies of a bucket are built from files. The maps
 // are keyed by node.
 type fileFacts struct {
-	// The field unread has the error if the buckets or their settings could not be read.
+	// unread is the error from reading the list of buckets or their settings, if that has failed.
 	unread   error
 	eviction cluster.Eviction
 	has      map[string]capacity.Node
@@ -142,7 +147,8 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	case active.FileBytes > move.MaxFileBytes:
 		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
 	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items:
-		// Reading the documents back into memory would cost more than DCP.
+		// A copy that is built from a file starts with its documents only on disk. For an active,
+		// reading this many of them back into memory would cost more than building the copy over DCP.
 		return "the copy will be active, and more than a quarter of the documents are in memory"
 	}
 	return ""

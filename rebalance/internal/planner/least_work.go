@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// LeastWorkFirst returns the buckets in the order in which to rebuild them: those that refuse
-// durable writes before the others, and then by the bytes to copy. Buckets share the disks, so that
-// order gives the shortest average wait.
+// LeastWorkFirst returns the buckets in the order in which to rebuild them. Buckets with too few
+// copies for durable writes come first. Apart from that, buckets with fewer bytes to copy come
+// before those with more. The buckets share the nodes' disks, so doing the small ones first
+// minimises the average time until a bucket is rebuilt.
 func (p *Planner) LeastWorkFirst(ctx context.Context, docs []store.BucketDoc, which Rebuild, avoid Avoid) (names []string) {
 	for _, doc := range docs {
 		names = append(names, doc.Name)
@@ -36,7 +37,8 @@ func (p *Planner) LeastWorkFirst(ctx context.Context, docs []store.BucketDoc, wh
 }
 
 type rebuildWork struct {
-	// kind is RebuildDurable if durable writes wait for the bucket's rebuild, or else RebuildAll.
+	// kind is RebuildDurable if the rebuild fills a chain that has too few copies for durable writes,
+	// and RebuildAll otherwise.
 	kind  Rebuild
 	bytes uint64
 }

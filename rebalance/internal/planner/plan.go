@@ -153,7 +153,8 @@ func Moves(from, to vbmap.Map) (plans []move.Plan, err error) {
 	return plans, nil
 }
 
-// OfBucket describes the moves that lead from a bucket's map to the target.
+// OfBucket returns one bucket's part of a [cluster.Plan]. It describes the given moves, which lead
+// from the bucket's current map to the target map. items has the known document counts, by vbucket.
 func OfBucket(doc store.BucketDoc, target vbmap.Map, moves []move.Plan, items map[uint16]uint64) cluster.BucketPlan {
 	plan := cluster.BucketPlan{
 		Name: doc.Name, UUID: doc.UUID, Digest: digestOf(doc), Servers: slices.Clone(doc.Servers), Target: target.Clone(),

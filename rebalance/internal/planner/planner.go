@@ -24,9 +24,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Past maps are kept so that a failed-over node that returns can reuse its old copies, and so that
-// a stopped rebalance continues towards the same map. They are an optimization: without them, a
-// rebalance only needs more moves.
+// The store keeps the maps that earlier rebalances of a bucket have aimed for, called past maps.
+// The planner uses them so that a failed-over node that returns gets the vbuckets of which it still
+// has old copies, and so that a stopped rebalance continues towards the same map. They are only an
+// optimization: without them, a rebalance is still correct, but needs more moves.
 
 // Planner decides which map a bucket should have.
 type Planner struct {
@@ -46,7 +47,8 @@ type Planner struct {
 	checked atomic.Pointer[surveys]
 }
 
-// pastMaps returns the maps that may be useful again.
+// pastMaps returns the maps that [Planner.KeepMap] has stored for a bucket. If they can't be read,
+// it only logs a warning.
 func (p *Planner) pastMaps(ctx context.Context, doc store.BucketDoc) []vbmap.Past {
 	past, err := p.Buckets.Balanced(ctx, doc.Name, doc.UUID)
 	if err != nil {
@@ -335,8 +337,9 @@ func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 		}
-		// Leave a chain unchanged if its active stays the same. A move that only reordered the
-		// replicas would have to wait for the disks of the leaving nodes.
+		// Leave a chain unchanged if its active stays the same, even if a leaving node has one of its
+		// replicas. Reordering the replicas would take a move, and that move would have to wait for the
+		// disks of the leaving nodes.
 		if old := doc.Map[vb]; chain.Active() == old.Active() {
 			target[vb] = old.Clone()
 		}

@@ -46,12 +46,16 @@ func (a Avoid) has(c Copy) bool {
 	return slices.Contains(a.Nodes[c.Bucket], c.Node) || slices.Contains(a.Copies, c)
 }
 
-// Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else
-// changes, and only the bucket's servers get copies. Each slot goes to a server group that the
-// chain lacks, if possible, and within that group to the node with the fewest copies for its
-// weight. If nodes are tied, the slot goes to the node that is already in the most chains that
-// remain to be filled. That node can't take a slot in those chains, so it has the fewest other
-// chances to get a replica.
+// Fill returns the bucket's map with as many empty replica slots filled as the nodes allow. Nothing
+// else changes, and only the bucket's servers get copies.
+//
+// It chooses the node for a slot by these criteria, in order:
+//
+//  1. Prefer a node in a server group that the chain doesn't have yet.
+//  2. Prefer the node with the fewest copies relative to its weight.
+//  3. Prefer the node that already belongs to the most chains that remain to be filled. A node
+//     can't take a slot in a chain that it is already in, so this node has the fewest other chances
+//     to get a replica.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
 	f := newFiller(doc, members, avoid)
 	filled := doc.Map.Clone()
@@ -88,8 +92,8 @@ type filler struct {
 	members []cluster.Node
 	avoid   Avoid
 	groups  map[string]string
-	// For each node, the field inShort counts the empty slots that remain in the chains to which
-	// that node belongs.
+	// copies counts the copies on each node. inShort counts, for each node, the slots that remain to
+	// be filled in the chains that the node already belongs to.
 	copies, inShort map[string]int
 }
 
@@ -121,7 +125,8 @@ func (f *filler) candidates(vb int, chain vbmap.Chain) []cluster.Node {
 	return free
 }
 
-// best returns the first of the best candidates for a chain.
+// best returns the candidate that should get a chain's next replica, by the criteria that [Fill]
+// describes. If several are equally good, it returns the first of them.
 func (f *filler) best(candidates []cluster.Node, chain vbmap.Chain) cluster.Node {
 	crowd := func(n cluster.Node) int {
 		return len(slices.DeleteFunc(chain.Members(), func(other string) bool { return n.Group == "" || f.groups[other] != n.Group }))
@@ -133,7 +138,9 @@ func (f *filler) best(candidates []cluster.Node, chain vbmap.Chain) cluster.Node
 	})
 }
 
-// reconsider gives a new replica to another node if that one has become a better choice.
+// reconsider chooses the node for a slot that [Fill] has already filled once more, now that the
+// other slots are filled too. The slot is chain[place]. It only goes to another node if that node
+// is now a better choice.
 func (f *filler) reconsider(vb int, chain vbmap.Chain, place int) {
 	chosen := chain[place]
 	f.copies[chosen]--

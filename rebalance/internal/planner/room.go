@@ -78,9 +78,10 @@ func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Di
 	return health.Disk{Free: &space.Free, Size: space.Size, Device: space.Device}
 }
 
-// freeDisk returns a node's free disk space for a bucket: the lower of the measured and the
-// configured figure, or nil if neither is known. The parameter bucket is the disk usage that the
-// node has just reported.
+// freeDisk returns how much disk space a node has left for a bucket, or nil if that is unknown.
+// There are two sources: the free space that has been measured, and what remains of the disk size
+// in the configuration. If both are known, the lower one counts. The last parameter is the disk
+// usage that the node has just reported for the bucket.
 func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
 	nodeHealth, free := p.Health.Node(node), bucket.Free
 	if free == nil && nodeHealth.DiskFreeKnown { // fall back to the figure for another bucket

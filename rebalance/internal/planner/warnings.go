@@ -44,7 +44,9 @@ func (p *Planner) RebalanceWarning(ctx context.Context, request cluster.Request)
 	return strings.TrimSpace(copies + "\n" + p.EngineWarning())
 }
 
-// EngineWarning names the nodes whose engines may build incomplete copies, or returns "".
+// EngineWarning returns a warning that names the active nodes whose engines should be upgraded, or
+// "" if there are none. Those engines silently skip a document that they can't read, so a copy that
+// is built from them may be incomplete: see [vbstream.SkipsUnreadable].
 func (p *Planner) EngineWarning() string {
 	isOld := func(node string) bool { return vbstream.SkipsUnreadable(p.Health.Node(node).Version) }
 	if old := lists.Keep(settings.NamesOf(p.Members.Active()), isOld); old != nil {
@@ -68,10 +70,13 @@ func (p *Planner) FailoverWarning(ctx context.Context, nodes []string, lost map[
 	})
 }
 
-// EditWarnings returns the warnings for a bucket whose replicas or minimum durability were edited.
-// The bucket's chains keep their length until the next rebalance, so one warning is about the
-// current map, and another about the map after that rebalance. Like the warnings about the bucket's
-// other limits, these warnings don't include the bucket's name.
+// EditWarnings returns warnings about too few copies, for a bucket whose number of replicas or
+// minimum durability was edited. A new number of replicas only changes the chains at the next
+// rebalance. So there can be two warnings: one about the current map, and one about the map after
+// that rebalance.
+//
+// The warnings don't include the bucket's name, because they are listed with the bucket's other
+// limitations, which don't include it either.
 func (p *Planner) EditWarnings(doc store.BucketDoc, s cluster.BucketSettings) (warnings []string) {
 	if now := insync.MajorityWarning(doc.Name, s, doc.Map); now != "" {
 		warnings = append(warnings, strings.TrimPrefix(now, doc.Name+": "))
@@ -96,7 +101,8 @@ func tooFewNodes(doc store.BucketDoc, s cluster.BucketSettings, kept []string) s
 	return fmt.Sprintf("%s; the bucket needs %d nodes or fewer replicas", warning, doc.Replicas+1)
 }
 
-// warningTimeout is how long a store that hangs may delay the work.
+// warningTimeout is the timeout for reading the store to compute warnings. It is short, so that a
+// store that hangs doesn't hold up the operation that the warnings are about.
 const warningTimeout = time.Second
 
 // warnings joins the warnings of all buckets. If the store can't be read, the error is returned as

@@ -363,9 +363,13 @@ func (m *Machine) estimate(now time.Time) (rate cluster.Rate, remaining time.Dur
 	return rate, remaining, known
 }
 
-// throttledEstimate estimates the bucket's remaining time at the throttle's byte rate, if the moves
-// so far show how many bytes are left. It doesn't use the measured rate of those moves, because
-// that rate may have been far above the throttle's limit.
+// throttledEstimate estimates the bucket's remaining time if a throttle limits the bytes per
+// second. It extrapolates the bytes that are left from the average size of the moves so far, and
+// divides them by the throttle's limit. known is false without such a limit, or if too little has
+// moved.
+//
+// It doesn't use the measured rate of the moves so far, because that rate may have been far above
+// the limit.
 func (m *Machine) throttledEstimate() (remaining time.Duration, known bool) {
 	work := float64(m.before.done) + m.workDone()
 	if m.Throttle.BytesPerSecond == 0 || m.carried == 0 || work < 1 {

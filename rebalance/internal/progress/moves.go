@@ -247,8 +247,11 @@ type CopyNeed struct {
 	Items uint64
 }
 
-// CopyNeeds returns how many documents each new copy lacks, if both nodes answered. Documents in
-// existing copies are assumed to be in the active too.
+// CopyNeeds returns how many documents each new copy in the plans lacks, given the nodes' answers.
+// It leaves out a copy unless both its own node and the node of the vbucket's active have answered.
+//
+// If the node already has an old copy, all documents in that copy are assumed to be in the active
+// too, so only the difference between the two counts is needed.
 func CopyNeeds(plans []move.Plan, answers map[string]workercmd.Copies) []CopyNeed {
 	var needs []CopyNeed
 	for _, plan := range plans {
@@ -266,8 +269,9 @@ func CopyNeeds(plans []move.Plan, answers map[string]workercmd.Copies) []CopyNee
 	return needs
 }
 
-// PlannedNeeds is like [CopyNeeds], for when no node has an old copy to resume from. It returns
-// false unless the plans have all counts.
+// PlannedNeeds is like [CopyNeeds], but takes the document counts from the plans instead of from
+// the nodes' answers. It assumes that no node has an old copy to resume from, so each new copy
+// needs all documents of its vbucket. known is false if a plan lacks its document count.
 func PlannedNeeds(plans []move.Plan) (needs []CopyNeed, known bool) {
 	for _, plan := range plans {
 		for _, node := range plan.Build {

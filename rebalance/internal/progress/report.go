@@ -89,7 +89,8 @@ func WithoutMoves(r cluster.Report) cluster.Report {
 	return r
 }
 
-// byInterest sorts the moves that were not completed first, and then the slowest.
+// byInterest is a comparison function for sorting moves. Moves that were not completed come before
+// those that were. Within each group, slower moves come first.
 func byInterest(a, b cluster.VBucketReport) int {
 	if done := a.Outcome == cluster.MoveDone; done != (b.Outcome == cluster.MoveDone) {
 		if done {
@@ -174,8 +175,8 @@ func RebalanceType(added, removed int) cluster.RebalanceType {
 	return cluster.NormalRebalance
 }
 
-// DescribeNodes records in r which nodes take part. servers are the nodes that hold data now, and
-// keep are those that should hold it afterwards.
+// DescribeNodes records in the report r which nodes take part in the rebalance. It is given the
+// nodes that hold data now, and the nodes that should hold data afterwards.
 func DescribeNodes(r *cluster.Report, servers, keep []string) {
 	active, kept := lists.Union(servers), lists.Union(keep)
 	slices.Sort(active)

@@ -24,29 +24,35 @@ type announcer struct {
 	publisher *Publisher
 }
 
-// AnnounceInterval is the time between two checks. Nodes are also checked when they join a bucket
-// or return, because they may have another version or an empty disk.
+// AnnounceInterval is how often the [announcer] checks each bucket's capabilities and collections
+// on the nodes. It also checks a bucket when a node joins it or returns, because that node may run
+// another engine version, or have an empty disk.
 const AnnounceInterval = 30 * time.Second
 
 type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
-	// announceSoon asks for an early check of one bucket. The check is repeated until the guard
-	// allows the bucket to be used and the given node has the bucket's current manifest, or until
-	// the regular check is due.
+	// announceSoon asks the announcer to check one bucket now, without waiting for the periodic
+	// check. The announcer repeats the check until it succeeds, which takes two things: the guard
+	// must allow the bucket to be used, and the given node must have the bucket's current manifest.
+	// It gives up after AnnounceInterval, when a periodic check takes over.
 	announceSoon struct {
 		bucket, node string
 		waited       time.Duration
 	}
 	announceRefused announceSoon
-	// listChanged means that members without a bucket need the new list of nodes.
+	// listChanged means that the list of nodes has changed. The announcer then sends the new list to
+	// the members that serve no bucket.
 	listChanged struct{}
 )
 
-// refusedInterval is the interval at which the check of a bucket is retried after one of its nodes
-// has returned. The interval is short for the case that all of the bucket's engines have restarted.
-// The guard then refuses the check until the janitor has compared the copies, and any collections
-// that the store lacks stay missing until the check has run.
+// refusedInterval is how long the announcer waits before it repeats the check of a bucket, if the
+// check after a node's return was refused or incomplete.
+//
+// The interval is short because of the case in which all of the bucket's engines have restarted.
+// The guard then refuses the check until the janitor has compared the copies with the store. The
+// check should follow soon after that, because any collections that the store doesn't know are
+// missing until the check has recovered them.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
@@ -104,8 +110,9 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	}
 }
 
-// announceOne updates one bucket's collections and its other information for clients. It returns
-// false if the guard refuses the bucket.
+// announceOne brings one bucket's collections up to date on its servers, and updates the
+// capabilities and the manager's address that are published with its map. It does nothing and
+// returns false if the guard refuses the bucket.
 func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed bool) {
 	if p.Guard.Bucket(ctx, bucket) != nil {
 		return false // the janitor logs why
@@ -160,8 +167,8 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 }
 
 // Clients asks the servers of a bucket for their capabilities, and returns the information that is
-// published to clients with the map. Servers that don't answer are assumed to have the capabilities
-// listed in earlier.
+// published to clients with the map. The third parameter is the list of capabilities that was
+// published before. Servers that don't answer are assumed to still have those.
 func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers []string) store.ClientInfo {
 	answers, failed := engineconn.Each(servers, func(node string) ([]string, error) {
 		agreed, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadFeatures{Want: capabilityFeatures()})
@@ -173,11 +180,13 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 	return store.ClientInfo{Capabilities: commonCapabilities(earlier, servers, answers), Management: p.Management, External: p.External}
 }
 
-// sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not
-// serve the bucket, because clients may connect to any node first. Very old engines refuse the
-// request. An outdated map does no harm on such a member, because the nodes with the data have the
-// newer map. But an outdated list of nodes may send clients to a node that refuses them, so the
-// list is also sent to failed-over members.
+// sendToOtherMembers sends a bucket's map to the active members that don't serve the bucket,
+// because clients may connect to any node first. Very old engines refuse such a map. If bucket is
+// [NodeList], it sends the list of nodes to the members that serve no bucket.
+//
+// Failed-over members get the list of nodes too, because an outdated list may send clients to a
+// node that refuses them. They don't get maps. An outdated map on such a member does no harm,
+// because clients get the newer map from the nodes with the data.
 func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {

@@ -33,8 +33,8 @@ var capabilities = []struct {
 	{"xattr", bodyFromXattr},
 	{"xdcrCheckpointing", bodyFromXattr},
 	{"subdoc.DocumentMacroSupport", []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureDocumentMacros}},
-	// Clients need this capability for transactions. Without the features for document bodies,
-	// transactions would report success and change nothing.
+	// Clients only run transactions if this capability is listed. It also requires the features in
+	// bodyFromXattr, because without those, transactions would report success but change nothing.
 	{"tombstonedUserXAttrs", append([]mcbp.Feature{mcbp.FeatureCreateAsDeleted}, bodyFromXattr...)},
 	{"rangeScan", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
 	{"subdoc.ReplicaRead", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
@@ -42,8 +42,9 @@ var capabilities = []struct {
 	{"subdoc.AccessDeleted", []mcbp.Feature{mcbp.FeatureAccessDeleted}},
 }
 
-// bodyFromXattr are the features for replacing a document's body with an extended attribute. Every
-// engine in use that supports subdocument operations has them.
+// bodyFromXattr are the features for replacing a document's body with an extended attribute.
+// Several other capabilities are tied to them too, because in practice every engine that supports
+// subdocument operations has these features.
 var bodyFromXattr = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureReplaceBody}
 
 // defaultCapabilities are advertised until the nodes have reported their features.
@@ -69,9 +70,12 @@ func capabilitiesOf(agreed []mcbp.Feature) (names []string) {
 	return names
 }
 
-// commonCapabilities returns the capabilities that all servers of a bucket support. Servers that
-// don't answer are assumed to have the capabilities listed in earlier. If earlier is nil, no server
-// has been asked before, and the result is nil until all have answered.
+// commonCapabilities returns the capabilities that all servers of a bucket support, given the
+// servers' answers.
+//
+// Its first parameter is the result of the previous call. Servers that haven't answered are assumed
+// to still have those capabilities. If there is no previous result and some server hasn't answered,
+// commonCapabilities returns nil.
 func commonCapabilities(earlier []string, servers []string, answers map[string][]string) []string {
 	var common []string
 	if len(answers) < len(servers) {

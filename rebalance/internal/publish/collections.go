@@ -49,10 +49,10 @@ func (p *Publisher) LockCollections(ctx context.Context, bucket string) (Collect
 
 // Change is [collections.Change] for the bucket's servers.
 //
-// While the guard holds the bucket, its collections can't be changed. But applications often try to
-// create their collections at each start, and expect the error that those collections already
-// exist. So if a request would fail even without the hold, Change returns that request's usual
-// error rather than the hold.
+// The guard refuses any change of the collections while the store may be outdated. But applications
+// often try to create their collections at each start, and expect the error that those collections
+// already exist. So if a request would fail anyway, Change returns that request's usual error
+// instead of the guard's refusal.
 func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
 	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
@@ -83,8 +83,10 @@ func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []st
 	return lock.ShareManifest(ctx, bucket, nodes)
 }
 
-// SettleSoon is [collections.Settle] for a caller that can't wait long. If it doesn't get the lock
-// in time, another change is holding the lock, and that change settles the bucket too.
+// SettleSoon calls [collections.Settle], which brings a bucket's manifest up to date in the store
+// and on the servers. It is for a caller that can't wait long, so it fails if it doesn't get the
+// lock on the bucket's collections soon. The change that is holding the lock brings the manifest up
+// to date in that case.
 func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	p.conflicts.Delete(bucket)
 	waiting, cancel := context.WithTimeout(ctx, clientReadTimeout)
@@ -110,8 +112,8 @@ func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Ma
 	return collections.Current(ctx, readOnly{p.forClient(bucket)})
 }
 
-// readOnly is a [collections.Bucket] whose manifest can be read even while the guard holds the
-// bucket.
+// readOnly is a [collections.Bucket] that is only used for reading. Unlike [manifests], it can be
+// read even while the guard refuses the bucket because the store may be outdated.
 type readOnly struct{ *manifests }
 
 // Load returns an empty record if the store is known to be outdated, because the stored record may
@@ -145,8 +147,9 @@ type manifests struct {
 	doc store.BucketDoc
 }
 
-// checkNotHeld refuses a bucket whose stored manifest may be outdated. The guard would stop the
-// writes to the nodes in any case, but the store mustn't get a change that can't be sent.
+// checkNotHeld returns an error if the guard refuses the bucket, which means that the stored
+// manifest may be outdated. The guard would block the writes to the nodes anyway. This check keeps
+// a change from being saved in the store first, when it then couldn't be sent to the nodes.
 func (m *manifests) checkNotHeld(ctx context.Context) error {
 	hold := m.Guard.Bucket(ctx, m.bucket)
 	if hold == nil || errors.Is(hold, store.ErrNotFound) || ctx.Err() != nil {
@@ -301,8 +304,9 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear returns an error if a node that isn't a server of the bucket yet has an active
-// copy. Replacing that node's manifest would drop the copy's collections.
+// checkMayClear checks whether a node's manifest may be replaced with an unrelated one. It refuses
+// if the node isn't a server of the bucket yet, but has an active copy. That copy would drop its
+// collections when the manifest is replaced.
 func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	if slices.Contains(m.doc.Servers, node) {
 		return nil
@@ -317,8 +321,9 @@ func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	return err
 }
 
-// setManifest replaces a node's manifest. The argument named has is the uid of the manifest that is
-// being replaced. Its errors are those of [collections.Bucket].
+// setManifest sends the manifest m to a node. The uid of the manifest that the node is expected to
+// have now is passed in the parameter has. The errors are those that [collections.Bucket] specifies
+// for its method Write.
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, has uint64, m collections.Manifest) error {
 	set := enginecmd.SetManifest{Manifest: kv.Manifest{UID: m.UID, Text: m.Text()}}
 	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, set)

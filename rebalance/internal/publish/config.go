@@ -46,10 +46,13 @@ type bucketMap struct {
 type Settings struct {
 	Kind         cluster.BucketKind
 	TombstoneAge cluster.Lifetime
-	// TombstoneEdit is when TombstoneAge was last changed. It tells backups that tombstones from
-	// before that time may have been purged sooner than the current age implies.
+	// TombstoneEdit is when TombstoneAge was last changed. Backups use it to notice such a change.
+	// They can't go by the current age alone, because under a lower, earlier age, tombstones may have
+	// been purged sooner.
 	TombstoneEdit time.Time
-	// MinDurability tells package route whether plain writes can wait for a replica.
+	// MinDurability is the durability level that the bucket gives every write. It is published for
+	// package route, which needs to know whether even a write without a durability level may have to
+	// wait for a replica.
 	MinDurability string
 }
 
@@ -110,8 +113,10 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
-	// Stored is the newest revision among the buckets' documents in the store. The field Revision
-	// may be higher.
+	// Stored is the highest revision among the buckets' documents in the store from which the list
+	// was built. It keeps a list from an outdated store from replacing a newer list. The field
+	// Revision can't serve that purpose: it also grows when the list changes without a write to the
+	// store, so it may be higher.
 	Stored int64 `json:"storeRev,omitempty"`
 	// Partial means that the listed nodes may refuse some buckets for now, even to a user whose
 	// roles allow those buckets.
@@ -200,14 +205,14 @@ func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) 
 	return list, nil
 }
 
-// listNodes returns the list of nodes, followed by an entry for the manager, if it serves clients.
-// The manager has no data, so it is in no other list.
+// listNodes returns an entry for each node. If the manager serves clients, an entry for the manager
+// follows. The manager has no data, so it appears in none of the configuration's other lists.
 //
-// The Java SDK identifies nodes by host and management port, and rejects a list in which a node has
-// no management port. So if the manager answers on behalf of all nodes, each node still needs a
-// management port of its own, and its data port is listed for that purpose. That port is listed
-// under the variant that this cluster's clients don't use: as the TLS management port if they use
-// plain connections, and the other way round.
+// If the manager serves clients, it answers management requests on behalf of all nodes. But each
+// node still needs a management port of its own, because the Java SDK identifies nodes by host and
+// management port, and rejects a list in which a node has none. So the node's data port is also
+// listed as a management port, under the name that this cluster's clients don't connect to:
+// "mgmtSSL" if they use plain connections, and "mgmt" if they use TLS.
 func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
 	data := "kv"
 	answering := "mgmt"
@@ -296,8 +301,9 @@ type Published struct {
 	VBuckets vbucketTable `json:"vBucketServerMap"`
 	// Standalone means that the node generated the map itself, because no manager uses the bucket.
 	Standalone bool `json:"alone"`
-	// TombstoneAge is the stored setting of an ephemeral bucket. It is published so that an
-	// adoption can recover it. Since 0.9.
+	// TombstoneAge is how long an ephemeral bucket keeps its tombstones, as set in the store. It is
+	// published so that the setting can be recovered from the nodes' map if the store is lost or
+	// outdated. Since 0.9.
 	TombstoneAge cluster.Lifetime `json:"tombstoneAge"`
 	// TombstoneEdit is as in [Settings]. Since 0.9.
 	TombstoneEdit time.Time `json:"tombstoneEdit"`
@@ -317,7 +323,8 @@ func (p Published) Version() store.Version {
 	return store.Version{Generation: p.Epoch, Revision: p.Revision}
 }
 
-// Document converts the map to a document for the store. The function name must return the name of
+// Document converts the map to a document for the store. A published map identifies nodes by
+// address, but the store uses their names, so the caller passes a function that returns the name of
 // the node at an address.
 func (p Published) Document(name func(addr string) (string, error)) (doc store.BucketDoc, err error) {
 	table := p.VBuckets
@@ -368,7 +375,8 @@ type Node struct {
 // before they select a bucket.
 const NodeList = ""
 
-// config is a configuration ready to be sent.
+// config is an encoded configuration that is ready to be sent to nodes: either a bucket's map or
+// the list of nodes.
 type config struct {
 	revision int64
 	config   []byte
@@ -378,9 +386,11 @@ type config struct {
 
 	// The other fields are only set for the list of nodes.
 
-	// byBucket has the servers of each bucket.
+	// byBucket maps each bucket to the servers that it had when the list of nodes was built.
 	byBucket map[string][]string
-	// unlisted are the servers that the list omits. They are sent the list, but may be down.
+	// unlisted are the servers that are left out of the list of nodes, because they serve fewer
+	// buckets than others do. The list is still sent to them, but no caller waits for that, since
+	// they may be down.
 	unlisted []string
 	// stored and partial are as in [nodeListJSON].
 	stored  int64

@@ -11,13 +11,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// FirstManifest returns the initial manifest of a new bucket. Engines up to 7.6 may still have the
-// manifest of an earlier bucket on disk. In that case FirstManifest sets a default manifest with a
-// higher uid on all nodes, and returns that manifest. If no engine has an old manifest,
-// FirstManifest returns nil.
+// FirstManifest returns the initial manifest of a new bucket, or nil if the bucket needs none.
 //
-// The argument used lists the nodes that have found data in the bucket's files. If there are any,
-// nothing is sent, because the bucket keeps their collections.
+// It needs one if an engine still has the manifest of an earlier bucket on disk, as engines up to
+// version 7.6 may. FirstManifest then replaces the old manifest: it sends all nodes a default
+// manifest with a higher uid, and returns that manifest.
+//
+// The last parameter lists the nodes that have found existing data in the bucket's files. If there
+// are any, the bucket keeps the collections of that data, so FirstManifest sends nothing and
+// returns nil.
 func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes, used []string) ([]byte, error) {
 	found, unread := engineconn.Each(nodes, func(node string) (collections.Manifest, error) {
 		m, _, err := p.readManifest(ctx, bucket, node, enginecmd.ReadManifest{})
@@ -53,9 +55,11 @@ func newest(found map[string]collections.Manifest, nodes []string) collections.M
 	return m
 }
 
-// checkKeepsCollections protects the collections of existing data. It fails if a node without data
-// has a different manifest whose uid is at least as high, because that manifest would replace the
-// one on the nodes with data.
+// checkKeepsCollections makes sure that a new bucket keeps the collections of the data that it has
+// found on disk. It is given each node's manifest, and the nodes that have data.
+//
+// It fails if a node without data has a different manifest than the nodes with data, with the same
+// or a higher uid. That manifest would later replace the one on the nodes with data.
 func checkKeepsCollections(found map[string]collections.Manifest, used []string) error {
 	kept := newest(found, used)
 	for _, node := range slices.Sorted(maps.Keys(found)) {

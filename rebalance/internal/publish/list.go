@@ -19,7 +19,8 @@ type Identity struct {
 	// Engine identifies the engine itself. If it is the same at two addresses, they lead to the
 	// same engine.
 	Engine string `json:"engineUUID,omitempty"`
-	// CapabilitiesVersion is only published by ns_server, also by versions that publish no UUID.
+	// CapabilitiesVersion is set if Couchbase Server's manager, ns_server, runs the engine. No other
+	// manager publishes it. Unlike ClusterUUID, it is also published by old versions of ns_server.
 	CapabilitiesVersion [2]int `json:"clusterCapabilitiesVer,omitzero"`
 }
 
@@ -64,10 +65,13 @@ func (l *List) IsPublished() bool {
 	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
 }
 
-// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets as.Engine if
-// it has none. An identity can only be stored with a list of nodes, and an empty list crashes some
-// SDKs, so an engine without a list is sent the list that the function in the argument current
-// returns.
+// Introduce makes the engine part of a cluster, by storing the given identity on it. An engine that
+// already has an engine UUID keeps that UUID. Otherwise it gets the one in the identity, and
+// Introduce returns true.
+//
+// An identity can only be stored as part of a list of nodes, and an empty list crashes some SDKs.
+// So if the engine has no list yet, Introduce calls the given function to get the cluster's current
+// list, and sends that.
 func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil
@@ -106,7 +110,8 @@ func (l *List) set(ctx context.Context, content any) error {
 	return enginecmd.Exec(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
 }
 
-// replace sends a list and keeps the identity, unless the engine has a list from a newer store.
+// replace sends the engine a new list of nodes, which keeps the identity in l. It sends nothing if
+// the engine's current list was built from a newer store than the new list was.
 func (l *List) replace(ctx context.Context, generation int64, ready config) error {
 	list := List{Identity: l.Identity, node: l.node, send: l.send}
 	if err := json.Unmarshal(ready.config, &list.nodeListJSON); err != nil {
@@ -124,9 +129,9 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		// The engine's list is up to date, so there is nothing to send. But if the list has no
-		// identity, it is sent anyway: the caller may have just cleared the identity, and the
-		// engine has to get that change.
+		// The engine already has these nodes in its list, so there is nothing to send. This case
+		// doesn't apply if l has no identity. The caller may have just cleared the identity in l, and
+		// the list then has to be sent to clear it on the engine too.
 		case l.Engine != "":
 			return nil
 		}

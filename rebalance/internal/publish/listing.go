@@ -23,7 +23,8 @@ type listing struct {
 	mu sync.Mutex
 	// admits says whether a bucket on a node admits clients. It has no entry if that is unknown.
 	admits map[target]bool
-	// nodes are the nodes in the newest list, which is in the field last.
+	// last is the newest list of nodes in its encoded form. The field nodes has the nodes in that
+	// list.
 	nodes []Node
 	last  config
 }

@@ -27,9 +27,11 @@ type machine struct {
 
 // publication is the state of one bucket.
 type publication struct {
-	// The field reading is set while the map is being read from the store. The field again is set
-	// if another read must follow the current one. The field rereading is set while the retry of a
-	// failed read is scheduled.
+	// These flags track the reading of the map from the store:
+	//
+	//   - reading: a read is in progress.
+	//   - again: another read is needed, because the map may have changed since the last one began.
+	//   - rereading: a read has failed, and its retry is scheduled.
 	reading, again, rereading bool
 	// batching means that the last map was sent a moment ago, so the next one is delayed unless a
 	// caller is waiting for it.
@@ -53,9 +55,11 @@ type delivery struct {
 	latest  config
 	sent    int64
 	sending bool
-	// mayArriveLate means that a cancelled attempt, possibly by an earlier publisher, may still
-	// reach the node. The field repeat means that the configuration in the field latest must be
-	// sent again, because such an attempt may have overwritten it, or because the node has lost it.
+	// mayArriveLate means that a cancelled request, possibly from an earlier publisher, may still
+	// reach the node, and overwrite a newer configuration there.
+	//
+	// repeat means that the latest configuration must be sent once more. Either such a late request
+	// may have overwritten it, or the node has lost it.
 	mayArriveLate, repeat bool
 	// retryTimer and repeatTimer are the valid timers, 0 if there is none.
 	retryTimer, repeatTimer int
@@ -72,8 +76,9 @@ type waiter struct {
 	failed   engineconn.Failed
 }
 
-// pendingAnswer is an answer that is sent to a caller once everything that the caller
-// waits for has ended.
+// pendingAnswer is the answer to a caller of [machine.awaitPublished], which waits for two
+// configurations: a bucket's map and the list of nodes. The field open counts those that are still
+// being published, and the answer is sent when it reaches 0.
 type pendingAnswer struct {
 	id, open int
 	err      error
@@ -177,7 +182,8 @@ func (m *machine) handleReplicaAdded(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleDeferredDue publishes the new replicas, unless a map that includes them has been published
+// handleDeferredDue handles the timer that [machine.handleReplicaAdded] has started. It publishes
+// the map with the new replicas, unless another change has caused that map to be published
 // meanwhile.
 func (m *machine) handleDeferredDue(bucket string) []effect {
 	if m.publication(bucket).deferred {
@@ -186,7 +192,8 @@ func (m *machine) handleDeferredDue(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// awaitPublished adds a caller that waits until the nodes have the current map and list.
+// awaitPublished publishes a bucket's current map and the list of nodes. The caller with the given
+// ID is answered once every server has received both, or has failed to.
 func (m *machine) awaitPublished(id int, bucket string) []effect {
 	answer := &pendingAnswer{id: id, open: 2}
 	for _, name := range []string{bucket, NodeList} {
@@ -229,14 +236,15 @@ func (m *machine) read(bucket string) {
 	m.emit(readMap{bucket})
 }
 
-// reread reads again after a failure.
+// reread tries again to read a bucket's map from the store, after an earlier read has failed.
 func (m *machine) reread(bucket string) []effect {
 	m.publication(bucket).rereading = false
 	m.read(bucket)
 	return m.takeEffects()
 }
 
-// mapRead handles the result of a read.
+// mapRead handles the result of a readMap effect. If the configuration could be read, it is sent to
+// the servers.
 func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 	pub := m.publication(bucket)
 	pub.reading = false
@@ -257,8 +265,9 @@ const (
 	// to a node. It is about ten times the CPU time per byte, so publishing uses at most a tenth of
 	// a core.
 	delayPerByte = 20 * time.Nanosecond
-	// minBatchDelay is the delay for small maps, whose cost is mostly that of the
-	// request to an agent.
+	// minBatchDelay is the shortest delay between two maps of a bucket. It applies to small maps, for
+	// which delayPerByte would underestimate the cost: most of that is the fixed cost of a request to
+	// an agent.
 	minBatchDelay = 10 * time.Millisecond
 	// maxBatchDelay limits how long clients of a very large bucket may have an outdated map.
 	maxBatchDelay = time.Second
@@ -276,7 +285,8 @@ func (m *machine) startBatch(bucket string, pub *publication, ready config) {
 	m.emit(arm{delay, batchDue{bucket}})
 }
 
-// batchDue ends the delay, and publishes the changes that have waited.
+// batchDue ends the delay that [machine.startBatch] has begun. If the bucket's map has changed
+// during the delay, it is published now.
 func (m *machine) batchDue(bucket string) []effect {
 	pub := m.publication(bucket)
 	pub.batching = false
@@ -318,10 +328,12 @@ func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 
 // distribute sends a newly read configuration to all servers.
 //
-// A former server isn't sent the new map. It keeps the last map that lists it, which also shows
-// where the vbuckets are. The reason is that a node includes its map in NOT_MY_VBUCKET answers, and
-// if that map omitted the node itself, gocbcore would close the connection and never recover. The
-// list of nodes is not included in such answers, so a former server is sent that list one more
+// A node that is no longer a server isn't sent the new map. A node includes its map in its
+// NOT_MY_VBUCKET answers, and if gocbcore gets such an answer with a map that omits the answering
+// node, it closes the connection and never recovers. So a former server keeps the last map that
+// lists it, which already shows where the vbuckets have gone.
+//
+// The list of nodes is not part of such answers, so a former server is sent that list one more
 // time.
 func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	pub.newest = ready
@@ -386,7 +398,8 @@ func (m *machine) drop(pub *publication, at target) {
 	m.emit(dropDelivery{at})
 }
 
-// handleMapSent handles the result of an attempt.
+// handleMapSent handles the result of a sendMap effect, which is one attempt to send a
+// configuration to a node.
 func (m *machine) handleMapSent(at target, revision int64, err error) []effect {
 	pub := m.publication(at.bucket)
 	l := pub.deliveries[at.node]
@@ -437,7 +450,9 @@ func (m *machine) deliveryDue(at target, timer int) []effect {
 	return m.takeEffects()
 }
 
-// noteResult marks a node as done or failed for all waiters.
+// noteResult passes the result of sending a revision to a node on to the callers that are waiting
+// for that node. A failure ends their wait for the node with an error. A success only ends it if
+// the revision is at least the one that they are waiting for.
 func (m *machine) noteResult(pub *publication, node string, revision int64, err error) {
 	for _, w := range pub.waiters {
 		at := slices.Index(w.left, node)

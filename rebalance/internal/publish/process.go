@@ -158,7 +158,7 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 	}
 }
 
-// drop cancels the attempt on a node, if there is one.
+// drop cancels the request that is sending a configuration to a node, if one is in progress.
 func (p *process) drop(to target) {
 	if end := p.attempts[to]; end != nil {
 		end()
@@ -178,8 +178,11 @@ func (p *process) answer(id int, err error) {
 
 func (p *process) stillDead(node string) bool { return p.dead[node] != nil && p.publisher.Gone(node) }
 
-// send starts an attempt. A dead node is only retried if a caller is waiting, because the caller
-// may know before the health checks do that the node is back.
+// send starts an attempt to send a configuration to a node.
+//
+// If an earlier attempt has failed and the node is still known to be dead, the attempt fails at
+// once, without contacting the node. But the node is contacted if a caller is waiting, because the
+// caller may have learnt before the health checks that the node is back.
 func (p *process) send(c *actors.Context, to target, ready config) {
 	if p.stillDead(to.node) && len(p.callers) == 0 {
 		p.perform(c, p.machine.handleMapSent(to, ready.revision, p.dead[to.node]))

@@ -142,8 +142,9 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// deliver sends a node the map of a bucket, or the list of nodes together with its engine's
-// identity. It skips nodes of other clusters, and never replaces a newer configuration.
+// deliver sends a node one configuration: either the map of a bucket, or the list of nodes. The
+// list is sent with the identity that the node's engine already has. deliver sends nothing to a
+// node that belongs to another cluster, and never replaces a newer configuration.
 func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())
 	if to.bucket != NodeList {

@@ -20,8 +20,9 @@ type StandaloneNode struct {
 	TLS              bool
 	// Features are the features that the node supports.
 	Features []mcbp.Feature
-	// Revision must grow with each start. The epoch is 0, so that every manager's
-	// configuration is newer.
+	// Revision is the revision of the node's configurations. It must be higher each time the node
+	// starts. The configurations have the epoch 0, so whatever the revision, clients treat any
+	// configuration from a manager as newer.
 	Revision int64
 }
 

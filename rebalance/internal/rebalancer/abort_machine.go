@@ -125,9 +125,9 @@ func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	return verdict{}
 }
 
-// handleNodeFailed handles a change in the health of a node that the rebalance needs. The argument
-// current says whether the node is fine, may return, or is lost, and the argument why is the cause
-// of its failure. The argument overdue means that the node has had enough time to return.
+// handleNodeFailed handles a change in the health of a node that the rebalance needs. It is given
+// the node's current state, which is fine, possibly returning or lost, and the cause of the node's
+// failure. If overdue is true, the node has already had enough time to return.
 func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdue bool) verdict {
 	switch {
 	case current == nodes.Fine, m.stopping, m.blaming:
@@ -153,11 +153,15 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 	return cluster.Failed, &cluster.RebalanceError{Bucket: m.bucket, Err: err}
 }
 
-// crashVerdict decides whether the crash of a replication, in any bucket, aborts the moves of the
-// given bucket, whose nodes are listed in servers. A crash on a node that is no longer a server of
-// the bucket does no harm. Such a crash is reported when a failed-over node comes back, because the
-// node's agent couldn't report it earlier. Crashes before and after the moves are ignored too,
-// because the connection is restarted.
+// crashVerdict decides whether the crash of a replication aborts the moves of the given bucket. The
+// replication may belong to any bucket, but only a crash in the given one matters. servers lists
+// that bucket's nodes.
+//
+// A crash on a node that is no longer a server of the bucket does no harm. Such a crash is reported
+// late, when a failed-over node comes back and its agent can be reached again.
+//
+// Only crashes during the moves are considered. Before and after the moves, the crashed connection
+// is simply restarted.
 func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
 	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
 		return verdict{}

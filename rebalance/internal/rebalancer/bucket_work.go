@@ -47,9 +47,9 @@ type bucketWork struct {
 	keepsActives bool
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
-	// early holds two maps: the target that [bucketWork.narrowReservation] has chosen before the
-	// janitor's repair, if any, and the map that the bucket had at that time. The early target is
-	// only used if the repair leaves the bucket's map unchanged.
+	// early is set if [bucketWork.narrowReservation] has chosen the target map before the janitor's
+	// repair. early.target is that target, and early.from is the map that the bucket had at the time.
+	// The target is only used if the bucket still has the same map after the repair.
 	early struct{ from, target vbmap.Map }
 	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -58,10 +58,12 @@ type bucketWork struct {
 	discarded cluster.Divergence
 	// evicts is as in [cluster.BucketReport].
 	evicts uint64
-	// These fields record the effects of findings (see findings.go). The field inDoubt lists the
-	// vbuckets that can't get their planned chains. The field staying lists the nodes that can't
-	// leave the bucket. The field refusal is the error to report for the vbuckets in inDoubt, once
-	// the other moves are done.
+	// These fields are set if copies of some vbuckets are known to differ or to be unreadable, which
+	// rules out some moves: see findings.go.
+	//
+	//   - inDoubt lists the vbuckets that can't get their planned chains.
+	//   - staying lists the nodes that can't leave the bucket as a result.
+	//   - refusal is the error to report for those vbuckets, once the other moves are done.
 	inDoubt []uint16
 	staying []string
 	refusal error
@@ -83,8 +85,9 @@ func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	return err
 }
 
-// prepare creates the bucket on new nodes, repairs it, decides its new map, and takes an epoch for
-// the moves.
+// prepare does everything that has to happen before a bucket's moves. It creates the bucket on new
+// nodes, has the janitor repair it, and chooses its target map. It also takes a new epoch from the
+// store, with which the moves fence out earlier operations.
 func (w *bucketWork) prepare(ctx context.Context) error {
 	if err := w.checkExpiry(ctx); err != nil {
 		return err
@@ -144,8 +147,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Planned(ctx, target)
 	}
-	// Nothing has moved. If the target stayed in the store, the janitor would mistake the diverged
-	// copies for parts of unfinished moves.
+	// The rebalance is refused before anything has moved, so restore the previous target map. If the
+	// new one stayed in the store, the janitor would take the diverged copies in its chains for the
+	// half-built copies of unfinished moves.
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch,
 		func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
@@ -182,11 +186,13 @@ func (w *bucketWork) join(ctx context.Context) error {
 	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
 }
 
-// joining returns the nodes that must be servers of the bucket during the repair. Usually these are
-// the nodes in the field kept. The exception is an operator's rebalance of a bucket with lost
-// vbuckets, which recreates those vbuckets empty unless the repair finds a copy. A node that was
-// added back may have such a copy, even if that node isn't meant to hold the bucket. So in that
-// case all active members join, and those that aren't in kept leave again after the moves.
+// joining returns the nodes that must be servers of the bucket while the janitor repairs it.
+// Usually these are the nodes in w.kept, which should hold the bucket after the rebalance.
+//
+// The exception is an operator's rebalance of a bucket that has lost vbuckets. That rebalance
+// recreates those vbuckets empty, unless the repair finds a copy. A node that was added back may
+// have such a copy, even if it isn't in w.kept. So in that case all active members join, and those
+// that aren't in w.kept leave again after the moves.
 func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
@@ -197,10 +203,13 @@ func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	return names, err
 }
 
-// narrowReservation chooses the target map before the repair, if nodes have just joined the bucket.
-// The janitor has reserved the old copies on those nodes, in case a move can reuse them. With the
-// target known, the repair can delete the old copies that no move needs. The target isn't stored
-// yet, because diverged copies would then look like the leftovers of moves.
+// narrowReservation lets the janitor delete the old copies that the rebalance won't need. When
+// nodes join the bucket, the janitor reserves all their old copies: it keeps them in case a move
+// can reuse them. If there are such copies, narrowReservation chooses the target map now, before
+// the repair, and limits the reservation to the copies in that map.
+//
+// It doesn't store the target map yet. The repair would otherwise take diverged copies in that map
+// for the leftovers of unfinished moves.
 func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if len(w.Janitor.Reserved(w.name)) == 0 {
 		return nil
@@ -228,9 +237,9 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// This only applies if no operator has consented to discarding copies. When the manager
-		// decides by itself to discard a copy, it must first save the copy's diverged changes. With
-		// an operator's consent, the copy is discarded even if nothing can be saved.
+		// No operator has consented to discarding copies, so the reconciliation discards those that it
+		// has chosen itself. It may only delete such a copy after saving its diverged changes, hence
+		// MustSave. With an operator's consent, a copy would be deleted even if nothing could be saved.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -242,7 +251,8 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	return report, err
 }
 
-// checkPlan refuses a plan that does not fit, before anything changes.
+// checkPlan returns an error if the rebalance was started from a plan, and the bucket has changed
+// since that plan was made. It is called before the rebalance changes the bucket.
 func (w *bucketWork) checkPlan(ctx context.Context) error {
 	if w.order.Plan == nil {
 		return nil
@@ -302,7 +312,8 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 	return nil
 }
 
-// setTarget claims the bucket, prepares its workers, and stores the map to move to.
+// setTarget chooses the bucket's target map and stores it. It first has the store and the bucket's
+// workers accept the rebalance's epoch, so that they refuse earlier operations from then on.
 func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	if err := w.Janitor.Claim(ctx, w.name, w.token.Epoch); err != nil {
 		return store.BucketDoc{}, err
@@ -337,8 +348,9 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	})
 }
 
-// After the moves, a bucket's copies and streams must match its map within verifyTimeout. That is
-// ample, because even streams that were just opened are reported at once.
+// After the moves, the nodes are polled every verifyInterval until the bucket's copies and streams
+// match its map, for at most verifyTimeout. The timeout can be short, because nodes report a stream
+// as soon as it has been opened.
 const (
 	verifyTimeout  = 5 * time.Second
 	verifyInterval = 50 * time.Millisecond
@@ -349,8 +361,9 @@ const (
 // map arrives, so the last map must arrive on its own.
 const LastMapPause = 250 * time.Millisecond
 
-// finish releases the bucket, checks that copies and streams match the map, and removes nodes that
-// hold nothing any more.
+// finish completes a bucket after its moves. It hands the streams back to the replication manager,
+// checks that the copies and streams match the map, and removes the nodes that no longer hold
+// anything from the bucket's servers.
 func (w *bucketWork) finish(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -358,8 +371,8 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	names := w.remaining(doc)
 	leaving := lists.Exclude(doc.Servers, names...)
-	// Release the streams first, so that the replication manager reopens any stream that is lost
-	// from now on.
+	// The rebalance has been in control of the bucket's streams. Hand them back to the replication
+	// manager first, so that it reopens any stream that is lost from now on.
 	if err := w.Workers.Release(ctx, w.name, doc.Servers, w.token); err != nil {
 		return err
 	}
@@ -462,22 +475,25 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 	return w.checkLost(ctx, lost)
 }
 
-// checkLost decides whether vbuckets without any copy stop the rebalance, and returns the error in
-// the argument lost if they do. A rebuild leaves such vbuckets alone, so it goes ahead. A rebalance
-// that balances the bucket would recreate them empty:
+// checkLost decides whether the rebalance may go on although some vbuckets have no copy at all. The
+// given error lists those vbuckets, and checkLost returns it if the rebalance has to stop.
 //
-//   - An automatic add-back never does that.
-//   - An operator's rebalance does, but not while a failed-over node may still have their data.
-//   - A reconciliation doesn't, unless one of the following exceptions applies.
+// A rebalance that balances the bucket would recreate those vbuckets empty, so the decision depends
+// on the kind of rebalance:
 //
-// There are two exceptions, for an operator's rebalance and for a reconciliation. The first is a
-// cache: its data isn't worth waiting for a failed-over node. The second is an ephemeral bucket
-// whose failed-over nodes are all down, because its data won't survive the restart of those nodes.
-// If such a node turns out to have been only cut off, its copies are kept as diverged copies. A
-// reconciliation may recreate the vbuckets of such buckets because their failover has already
-// accepted the loss.
+//   - A rebuild goes on, because it leaves those vbuckets alone.
+//   - An automatic add-back always stops.
+//   - A reconciliation stops, unless the data is expendable.
+//   - An operator's rebalance, and any other kind, stops if a failed-over node may still have the
+//     data, unless the data is expendable.
 //
-// The remaining kinds are stopped in the same cases as an operator's rebalance.
+// The data counts as expendable in two cases, and a failover of such a bucket has already accepted
+// its loss:
+//
+//   - The bucket is a cache, whose data isn't worth waiting for a failed-over node.
+//   - The bucket is ephemeral, and all failed-over nodes are down. Its data won't survive the
+//     restart of those nodes. If such a node turns out to have been only cut off, its copies are
+//     kept as diverged copies.
 func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
 	switch kind := w.order.Kind; {
 	case len(lost.VBs) == 0, kind.Rebuilds():

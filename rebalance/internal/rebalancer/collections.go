@@ -8,10 +8,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 )
 
-// checkCollections makes sure that no active moves while the servers' collections are in conflict.
-// A copy that becomes active drops every collection that its new node's manifest lacks. So during a
-// conflict, an automatic rebalance or a [RequestedRebuild] only moves replicas, and any other
-// rebalance is refused.
+// checkCollections keeps the rebalance from moving any active copy while the bucket's servers have
+// conflicting collections. When a copy becomes active, it drops every collection that is missing
+// from the manifest on its node.
+//
+// So during a conflict, an automatic rebalance or a [RequestedRebuild] is limited to moving
+// replicas, and any other rebalance is refused.
 func (w *bucketWork) checkCollections(ctx context.Context) error {
 	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the stored record of conflicts may be 30 s old
 		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("collections_not_shared", "err", err)
@@ -31,7 +33,8 @@ func (w *bucketWork) checkCollections(ctx context.Context) error {
 	return nil
 }
 
-// recheckCollections refuses a move because of a conflict that was found after it was planned.
+// recheckCollections refuses to move an active copy if the servers' collections have been found to
+// conflict since the move was planned. See [bucketWork.checkCollections] for the danger.
 func (w *bucketWork) recheckCollections(plan move.Plan) error {
 	if conflict := w.Buckets.Publisher.NewConflict(w.name); conflict != nil && plan.Old.Active() != plan.New.Active() {
 		return conflictRefusal(conflict)

@@ -9,13 +9,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checkExpiry checks whether a new copy of the bucket would let documents expire too early, because
-// of a maximum TTL. If there is that risk, checkExpiry logs a warning, or refuses the bucket if the
-// order has RefusesExpiry set.
+// checkExpiry checks whether new copies of the bucket's vbuckets would expire documents too early.
+// They do if the default collection has a higher maximum TTL than the bucket, because a new copy
+// starts by applying the bucket's. In that case checkExpiry refuses the bucket if
+// w.order.RefusesExpiry is set, and otherwise logs a warning.
 //
-// While the risk exists, an automatic rebalance only moves replicas. It doesn't even promote an
-// existing copy, because that copy may have been built with shortened expiries, or may be rolled
-// back to zero and built again.
+// It then also limits an automatic rebalance to moving replicas. Such a rebalance doesn't even make
+// an existing replica active, because that replica may already have been built with shortened
+// expiries, or may be rolled back to zero and built again.
 func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -44,9 +45,9 @@ func ExpiryRefusal(bucket string) error {
 	return fmt.Errorf("%w (--allow-expiry): %s", cluster.ErrExpiryNotConfirmed, maxttl.ShortenedCopiesWarning(bucket))
 }
 
-// withActivesOf returns a target map in which each vbucket keeps the active that it has in the
-// current map. If the argument target makes the current active a replica, the two nodes swap
-// places: the node that target would have made the active takes that replica slot instead.
+// withActivesOf returns a copy of the target map in which each vbucket keeps the active that it has
+// in the current map. If the target chain has the current active as a replica, that node swaps
+// places with the chain's first node. Otherwise it replaces the first node.
 func withActivesOf(current, target vbmap.Map) vbmap.Map {
 	target = target.Clone()
 	for vb, chain := range target {

@@ -16,14 +16,16 @@ import (
 // findings decides which moves are still safe for such a vbucket. This file applies that decision
 // to every kind of rebalance except [KeepCopy], in which an operator has chosen the copy to keep.
 
-// restrict returns the given target map without the moves that the findings forbid. If any moves
-// are forbidden, the kind of rebalance decides what happens next:
+// restrict returns the given target map without the moves that are unsafe because of findings,
+// which record that copies of a vbucket differ or are unreadable. If there are unsafe moves, the
+// kind of rebalance decides what happens:
 //
-//   - An automatic run or a rebuild goes on without them.
-//   - Any other rebalance is refused. But if the allowed moves restore replicas, and it wasn't
-//     started from a plan, it makes those moves first, and fails afterwards.
-//   - A [KeepCopy] isn't restricted, because it ends the findings. It also adds the replicas that
-//     the findings had ruled out.
+//   - An automatic rebalance or a rebuild goes on without those moves.
+//   - A [KeepCopy] makes them anyway, because its purpose is to resolve the findings. It also adds
+//     the replicas that couldn't be built because of the findings.
+//   - Any other rebalance is refused. Usually that happens at once. But if the safe moves restore
+//     replicas, and the rebalance wasn't started from a plan, it makes those moves first, and fails
+//     afterwards.
 func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.order.Kind == KeepCopy {
 		return w.fillChosen(ctx, doc, target)
@@ -51,7 +53,8 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 	return allowed, nil
 }
 
-// recheckFindings refuses a move because of a finding that was made after it was planned.
+// recheckFindings refuses a move that has become unsafe since it was planned, because the vbucket's
+// copies have since been found to differ or to be unreadable.
 func (w *bucketWork) recheckFindings(plan move.Plan) error {
 	if w.order.Kind == KeepCopy || w.Buckets.Findings.Known(w.name, plan.VB, plan.Old).Allows(plan.Old, plan.New) {
 		return nil

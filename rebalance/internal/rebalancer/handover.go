@@ -12,32 +12,40 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A handover moves its buckets one after the other, but only waits once for the disks. Before an
-// active swaps roles with its replica, the swap only waits until the writes from before the whole
-// handover are persisted. By the time a later bucket moves, those writes have long been persisted,
-// so its swaps wouldn't notice a disk that has hung since. A bucket may therefore only rely on the
-// shared wait while the nodes that get its actives keep persisting writes. This file polls those
-// nodes to check that they do.
+// In a handover, the active copy of a vbucket swaps roles with a replica. Before such a swap,
+// earlier writes have to be persisted. A handover moves its buckets one after the other, and to
+// save time they all share one wait for the disks: a swap only waits for the writes that were made
+// before the whole handover began.
+//
+// By the time a later bucket moves, those writes have long been persisted. Its swaps then don't
+// wait at all, so they wouldn't notice a disk that has hung in the meantime. A bucket may therefore
+// only use the shared wait while the nodes that get its active copies are seen to persist writes.
+// This file polls those nodes to check that.
 
 // flushInterval is how recently a disk must have persisted something to count as working.
 const flushInterval = time.Second
 
-// flushes is the result of one poll of the copies on the nodes that get a bucket's actives. The
-// field flushing lists the nodes that have persisted something since the previous poll.
+// flushes is the result of one poll that checks the disks during a handover. The field copies has
+// the bucket's copies on the nodes that are getting its active copies. The field flushing lists
+// those of the nodes that have written something to disk since the previous poll.
 type flushes struct {
 	work     *bucketWork
 	copies   nodeCopies
 	flushing []string
 }
 
-// flushesDue means that it is time for the next poll.
+// flushesDue means that it is time to poll the nodes again, to check that their disks still persist
+// writes. It carries the result of the previous poll.
 type flushesDue struct{ last flushes }
 
-// nodeCopies has the copies of a bucket, by node.
+// nodeCopies maps each node to the state of its vbucket copies of one bucket.
 type nodeCopies = map[string]workercmd.Copies
 
-// readEarlier reads the copies of all buckets of a handover, so that their swaps can share one wait
-// for the disks. It ignores errors: without an answer, a swap only waits longer.
+// readEarlier reads the seqnos of all copies at the start of a handover, by bucket. It returns nil
+// for other kinds of rebalance. When an active later swaps roles with its replica, it only has to
+// wait until these seqnos are persisted, so all buckets share one wait for the disks.
+//
+// It ignores errors. Without a node's answer, a swap is still safe, and only waits longer.
 func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) map[string]nodeCopies {
 	if order.Kind != Handover {
 		return nil
@@ -52,8 +60,8 @@ func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) 
 	return earlier
 }
 
-// readTargets reads the copies on the nodes that the bucket's moves go to. It leaves out the nodes
-// that don't answer in time, so those don't count as flushing.
+// readTargets reads the state of the copies on the nodes that the bucket's moves go to. It leaves
+// out nodes that don't answer within [flushInterval], so their disks don't count as working.
 func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	ctx, cancel := context.WithTimeout(ctx, flushInterval)
 	defer cancel()

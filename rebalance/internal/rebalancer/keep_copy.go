@@ -14,21 +14,25 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A [KeepCopy] makes the copy that an operator has chosen the active, and rebuilds all other copies
-// from it. It consists of ordinary moves, so the janitor can clean up after it at any point. It
-// goes through its bucket in several stages. To keep n1's copy in the chain [n0 n1 n2], it makes
+// In a [KeepCopy], an operator has chosen which copy of a vbucket is the right one. The rebalance
+// makes that copy the active, and rebuilds all other copies from it. It consists of ordinary moves,
+// so the janitor can clean up after it at any point.
+//
+// It goes through its bucket in several stages. To keep n1's copy in the chain [n0 n1 n2], it makes
 // these chains, one in each stage:
 //
 //	[n1 n0 n2]  [n1 n2 -]  [n1 n0 n2]  [n1 n0 -]  [n1 n0 n2]
 //
-// The first stage makes the chosen copy the active, which is called the switchover. It comes first
-// because an old active with wrong expiries would keep deleting documents from all copies. The
-// later stages delete and rebuild one replica at a time, so that a chain of three keeps its
-// majority. A retry, or the next manager, begins again at the first stage, which also rebuilds a
-// replica that the interrupted run had deleted.
+// The first stage, called the switchover, makes the chosen copy the active. It comes first because
+// the old active may have wrong expiry times. As long as it is active, it would expire documents
+// too early, and replicate those deletions to all copies.
 //
-// A chain may have had an empty slot from the start, for example because its finding prevented a
-// rebuild. One more stage at the end then fills that slot.
+// The later stages delete and rebuild one replica at a time, so that a chain of three keeps its
+// majority. If the rebalance is retried, or continued by the next manager, it begins again at the
+// first stage. That stage then also rebuilds any replica that the interrupted run had deleted.
+//
+// A chain may have had an empty slot from the start, for example because no replica could be
+// rebuilt while the vbucket's copies differed. One more stage at the end then fills that slot.
 
 // Chosen has the chains that a [KeepCopy] ends with, by vbucket. Their actives are the copies to
 // keep.
@@ -95,10 +99,13 @@ func (c Chosen) fillStage() int {
 	return 1 + 2*replicas
 }
 
-// target returns the map at the end of a stage. It fails if something other than this rebalance has
-// changed a chain, because the other copies might then no longer be built from the chosen copy. It
-// also fails if the rebalance was interrupted before the switchover, because the chosen copy may
-// since have been rebuilt from a wrong copy.
+// target returns the map that the bucket should have at the end of a stage of a [KeepCopy]. It
+// fails in two cases:
+//
+//   - Something other than this rebalance has changed one of the chains. The other copies might
+//     then no longer be built from the chosen copy.
+//   - The rebalance was interrupted before the chosen copy became the active. That copy has
+//     remained a replica, and may since have been rebuilt from a wrong copy.
 func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbmap.Map, error) {
 	target := doc.Map.Clone()
 	for _, vb := range slices.Sorted(maps.Keys(c)) {
@@ -158,10 +165,13 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 	return target, nil
 }
 
-// prepareChoice runs before each of the first two stages. Before the first, it reads the chosen
-// copies in full, to find unreadable documents while nothing has changed yet. It then records the
-// operator's choice in the findings, for the chosen copies that are active. A copy that was a
-// replica is only active after the switchover, so its choice is recorded before the second stage.
+// prepareChoice runs before each of the first two stages of a [KeepCopy]. Before the first stage,
+// it reads the chosen copies in full, so that unreadable documents are found before anything has
+// changed.
+//
+// It also updates the bucket's findings, which record the copies that differ, to say that the
+// chosen copies are the right ones. It only does so for a chosen copy that is active. A chosen
+// replica becomes active in the first stage, so its finding is updated before the second.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
@@ -201,16 +211,18 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	})
 }
 
-// CanSave reports whether a [KeepCopy] can save a node's copies that are outside their chains,
-// before it gives those copies up. The node has to be a member that is still there.
+// CanSave reports whether a [KeepCopy] can save the copies on a node that is no longer in their
+// vbuckets' chains, before it gives those copies up. That is possible if the node is still a
+// member, and isn't known to be gone.
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()
 }
 
-// acceptLosses handles the vbuckets in which keeping the copy on the given node loses documents. It
-// saves the other copies that may have those documents, and reports the loss. Only then does it
-// delete the unreadable documents, because that deletes them from the replicas too.
+// acceptLosses deals with the documents that may be lost by keeping the given node's copies of the
+// vbuckets in vbs. It saves the other copies that may have those documents, and reports the loss.
+// It then deletes the unreadable documents from the copies that are kept. That step comes last,
+// because the deletions are replicated to the other copies.
 func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) error {
 	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "an operator has kept a copy that was damaged, or may have been"}
 	var unreadable []uint16
@@ -249,8 +261,10 @@ func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, foun
 	return w.Janitor.Prune(ctx, doc, node, unreadable)
 }
 
-// prepareReplacement saves the copies that this stage of a [KeepCopy] deletes, and makes sure that
-// no copy that the previous stage should have deleted is used again.
+// prepareReplacement prepares a stage of a [KeepCopy] that deletes or rebuilds replicas. It saves
+// the copies that the stage is about to delete. It fails if a copy that the stage should build from
+// scratch still exists, because the previous stage has failed to delete it. The move would
+// otherwise reuse that old copy.
 func (w *bucketWork) prepareReplacement(ctx context.Context, doc store.BucketDoc) error {
 	if w.order.Kind != KeepCopy || w.stage == 0 {
 		return nil

@@ -52,8 +52,9 @@ type runningMove struct {
 	recorded <-chan error
 }
 
-// timerSlot is the key of a timer. A new timer replaces the one with the same key, which may be
-// from an earlier step.
+// timerSlot identifies a move's timer by its kind and node. A move has at most one timer in each
+// slot: setting a timer stops the previous one in that slot, even if an earlier step of the move
+// had set that one.
 type timerSlot struct {
 	kind move.TimerKind
 	node string
@@ -213,9 +214,10 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// The commit needs the purge seqno of the old active, and clients wait for the commit. So
-		// that seqno is read during the takeover. This is not too early: the new copies are
-		// complete by now, and a takeover never rolls one back.
+		// The old active's purge seqno has to be stored before the move commits its new chain to the
+		// map. Clients are waiting for that commit, so save time by reading the seqno now, during the
+		// takeover. That is not too early: the new copies are complete by now, and a takeover never
+		// rolls one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}
@@ -289,7 +291,9 @@ func changesOf(plans []move.Plan) (changes []store.ChainChange) {
 	return changes
 }
 
-// recordSources begins to store the purge seqnos of the old actives.
+// recordSources stores, in the background, the purge seqnos of the old actives from which the given
+// moves have built new copies. A new copy lacks the tombstones that its source has purged, but
+// doesn't know that, so the manager has to remember it. The returned channel delivers the result.
 func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan error {
 	recorded := make(chan error, 1)
 	c.Go(func(ctx context.Context) any {

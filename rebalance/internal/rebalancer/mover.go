@@ -41,8 +41,9 @@ type Mover struct {
 
 	machine *move.Mover
 	planned int
-	// moves maps each vbucket to its move's process, and vbs is the reverse mapping. set is the
-	// running set, if any.
+	// moves maps each vbucket to the process that runs its move, and vbs is the reverse mapping. One
+	// process can run many small moves together, as a [move.Set]. The field set is that process, if
+	// one is running.
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
@@ -71,8 +72,8 @@ type (
 	replicationEvent struct{ event dcp.Event }
 )
 
-// NewMover returns the mover for the plans of a bucket, whose workers on servers have accepted the
-// token's epoch.
+// NewMover returns a mover that carries out the given plans for a bucket. The bucket's workers on
+// all the given servers must already have accepted the token's epoch.
 func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd.Token, plans []move.Plan) *Mover {
 	return &Mover{
 		recheck: func(move.Plan) error { return nil },
@@ -95,7 +96,8 @@ func (m *Mover) Begin(c *actors.Context, paused bool) {
 	m.perform(c, m.machine.Begin(paused))
 }
 
-// Handle handles a message for the mover. It ignores all others, and those that come after the end.
+// Handle handles one message that the mover's process has received. It ignores messages that aren't
+// meant for the mover, and ignores all messages once the moves have ended.
 func (m *Mover) Handle(c *actors.Context, msg any) {
 	if m.Over {
 		return
@@ -206,15 +208,17 @@ func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 			m.fail(c, v.cause)
 		}
 	case dcp.StreamEnded:
-		// A set also needs to know about the streams of other vbuckets.
+		// If a [move.Set] is running, send the event to its process, even if the vbucket isn't being
+		// moved: a set has to know about every stream that a node loses.
 		if pid := cmp.Or(m.set, m.moves[e.VB]); pid != nil && e.Bucket == m.bucket {
 			c.Send(pid, toMove{e.VB, moveStreamEnded{e}})
 		}
 	}
 }
 
-// handleMoveDied handles the exit of the process of a move or a set. A move that ended normally has
-// already reported its end.
+// handleMoveDied handles the exit of a process that ran a single move or a [move.Set]. After an
+// abnormal exit, it fails the process's moves that are still in flight. After a normal exit, the
+// moves have already reported their ends.
 func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
 	for _, vb := range m.vbs[exit.PID] {
 		delete(m.moves, vb)
@@ -227,9 +231,11 @@ func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []m
 	return effects
 }
 
-// handleMoveEnd handles the end of a move. MoveEnded is published before anything that results from
-// it, such as the final report. The exception is a failure that ends all moves: perform publishes
-// its event once the moves are over.
+// handleMoveEnd handles the end of a move. It publishes a [cluster.MoveEnded] event before the end
+// has any consequences, such as the rebalance's final report.
+//
+// The exception is a failed move that ends all other moves. The event for that move is published
+// later, by [Mover.perform], once the moves are over.
 func (m *Mover) handleMoveEnd(c *actors.Context, e moveEnded) []move.MoverEffect {
 	m.Leftovers = append(m.Leftovers, e.leftovers...)
 	aborted := errors.Is(e.err, cluster.ErrMoveAborted)
@@ -308,8 +314,9 @@ func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 
 func (m *Mover) env(c *actors.Context) moveEnv { return moveEnv{m.Parts, m.bucket, m.token, c.Self()} }
 
-// start starts the process of a move or a set. If that fails, it returns the effects of
-// the failure.
+// start starts a process that runs the given plans: either a single move, or several as a
+// [move.Set]. If a move is refused or the process can't be started, it reports a failed move to the
+// machine, and returns the machine's effects.
 func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.Plan) []move.MoverEffect {
 	for _, plan := range plans {
 		m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
@@ -330,8 +337,10 @@ func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.P
 	return nil
 }
 
-// proceed lets a move begin its switch. If the function recheck now refuses the move, the move
-// fails instead, and proceed returns the effects of that failure.
+// proceed lets a waiting move begin its switch: the takeover, if any, and the steps that put the
+// new chain into use. It first calls m.recheck, because the move may have become unsafe while it
+// waited. If m.recheck refuses, the move fails instead, and proceed returns the machine's effects
+// for that failure.
 func (m *Mover) proceed(c *actors.Context, vb uint16) []move.MoverEffect {
 	plan, _ := m.machine.InFlight(vb)
 	if err := m.recheck(plan); err != nil {
@@ -373,7 +382,9 @@ func (m *Mover) applyThrottle(c *actors.Context) {
 	m.machine.Throttle(settings.ThrottledLimits(throttle, m.Limits.Schedule), throttle.BytesPerSecond, c.Clock().Now())
 }
 
-// countInterval is how long a vbucket's traffic may go on being counted after its move.
+// countInterval is how often [Mover.count] may update the set of vbuckets whose replication traffic
+// is counted as move traffic. So a vbucket's traffic may still be counted for this long after its
+// move has ended.
 const countInterval = time.Second
 
 // count updates the set of vbuckets whose traffic the replications count as move traffic. It does

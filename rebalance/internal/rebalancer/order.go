@@ -26,8 +26,9 @@ const (
 	// Return moves vbuckets back to the nodes that had them before a failover, after those nodes
 	// were added back automatically.
 	Return Kind = "return"
-	// Failback makes an engine's copies active again, after that engine has crashed and its node
-	// wasn't failed over.
+	// Failback gives a node back the active copies that it has lost to their replicas without being
+	// failed over. That happens, for example, if its engine comes back from a crash with less data
+	// than the replicas have.
 	Failback Kind = "failback"
 	// Handover moves the actives of a node that is about to stop to their replicas.
 	Handover Kind = "handover"
@@ -35,8 +36,9 @@ const (
 
 var kinds = map[Kind]struct {
 	balances, resumes, yields bool
-	// who is the text for the request's field Who. It is only set for automatic kinds. Release 0.8
-	// has no kinds, and tells those rebalances apart by this text.
+	// who is the text that a rebalance of this kind has in its request's field Who. It is only set
+	// for automatic kinds. Release 0.8 doesn't store kinds, so it relies on this text to tell
+	// automatic rebalances apart.
 	who string
 }{
 	Rebalance:        {balances: true, resumes: true},
@@ -62,7 +64,8 @@ func (k Kind) Balances() bool { return kinds[k].balances }
 // rebalance is needed, because the facts may have changed by then.
 func (k Kind) Resumes() bool { return kinds[k].resumes }
 
-// Yields reports whether an add-back or an operator's rebalance may stop the rebalance.
+// Yields reports whether a rebalance of this kind is stopped to make way for a more urgent request,
+// such as adding a node back or an operator's rebalance.
 func (k Kind) Yields() bool { return kinds[k].yields }
 
 // Rebuilds reports whether the rebalance only builds replicas, on the current servers.
@@ -79,7 +82,8 @@ func (k Kind) Order(reason string, buckets []string) Order {
 	return Order{Kind: k, Request: cluster.Request{Who: kinds[k].who, Reason: reason, Buckets: buckets}}
 }
 
-// KindOf derives the kind of a rebalance that a release before 0.9 has recorded.
+// KindOf infers the kind of a rebalance from the text in its field Who. It is for the records of
+// releases before 0.9, which don't store the kind.
 func KindOf(who string) Kind {
 	for kind, traits := range kinds {
 		if kind.Automatic() && traits.who == who {
@@ -96,7 +100,8 @@ type Order struct {
 	Kind Kind
 	// RefusesExpiry refuses buckets whose new copies would let documents expire early.
 	RefusesExpiry bool
-	// Warning is for whoever has asked for the rebalance, as in [cluster.Plan].
+	// Warning is shown to whoever has requested the rebalance. Like the field of the same name in
+	// [cluster.Plan], it warns of consequences such as a bucket that will have too few copies.
 	Warning string
 	// Graceful are the nodes of a [GracefulFailover]: they become replicas only, and are failed
 	// over at the end.
@@ -104,17 +109,21 @@ type Order struct {
 	// Rebuild says which chains a rebuild fills, and Avoid where it must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning lists, by bucket, the nodes that get their vbuckets back in a [Return]. No other
-	// node joins. The diverged copies of these nodes are saved, and then deleted. Leaving lists, by
-	// bucket, the nodes whose copies the same rebalance moves away, because an operator had already
-	// begun to empty them.
+	// Returning and Leaving are for a [Return], and list nodes by bucket.
+	//
+	// Returning has the nodes that get their vbuckets back. No other node joins the bucket. If these
+	// nodes have diverged copies, those are saved and then deleted.
+	//
+	// Leaving has the nodes that an operator had already begun to empty. The Return moves their
+	// copies away.
 	Returning, Leaving map[string][]string
 	// Discard lists the nodes whose diverged copies a [Reconciliation] saves, and then deletes.
 	Discard []string
 	// Failbacks are the replicas that a [Failback] or a [Handover] makes active.
 	Failbacks []catalog.Failback
-	// Chosen is for a [KeepCopy], which has one bucket. AllowsLoss is
-	// [cluster.CopyChoice].AllowLoss.
+	// Chosen and AllowsLoss are for a [KeepCopy], which works on a single bucket. Chosen says which
+	// copies to keep. AllowsLoss means that the operator accepts the loss of documents: see the field
+	// AllowLoss of [cluster.CopyChoice].
 	Chosen     Chosen
 	AllowsLoss bool
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.

@@ -44,11 +44,14 @@ type Parts struct {
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
 	Throttle          *atomic.Pointer[cluster.Throttle]
 	Settings          *atomic.Pointer[settings.Live]
-	// ReadCopy reads a copy in full, and records in the findings whether it is readable.
+	// ReadCopy reads all documents of a vbucket's copy on a node. It stores whether they were
+	// readable in the bucket's findings, which are the records of damaged or differing copies.
 	ReadCopy func(ctx context.Context, bucket, node string, vb uint16) error
 }
 
-// Janitor prepares a bucket for its moves, and keeps track of which copies are in sync.
+// Janitor has the methods of the janitor that a rebalance uses. They repair a bucket before its
+// moves, and keep the janitor's record of which copies are in sync up to date as the moves change
+// the chains.
 type Janitor interface {
 	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error

@@ -29,7 +29,8 @@ type rebalancer struct {
 	// discarded holds, by bucket, the diverged copies that [bucketWork.rejoinAll] has deleted in
 	// the buckets that haven't begun yet. It is nil until the first bucket's preparation has ended.
 	discarded map[string]cluster.Divergence
-	// earlier has the copies of all buckets at the start of a handover.
+	// earlier is only set for a handover. It has the state of each bucket's copies from when the
+	// handover began: see [Parts.readEarlier].
 	earlier map[string]nodeCopies
 	// mover moves the vbuckets of the current bucket. It may already have finished.
 	mover *Mover
@@ -241,8 +242,8 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 	})
 }
 
-// apply carries out a verdict. The action abortMoves only ends the moves. Once they are over,
-// [rebalancer.checkMovesOver] ends the rebalance.
+// apply carries out a verdict of the [abortMachine]. If the verdict is to abort the moves, apply
+// doesn't end the rebalance itself: [rebalancer.checkMovesOver] does that once the moves are over.
 func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	switch v.action {
 	case abortMoves:

@@ -20,10 +20,12 @@ import (
 // it was computed.
 func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
-// rejoinAll lets returning nodes rejoin this bucket, and also the buckets named in the argument
-// later. It handles the buckets in parallel, so that a small bucket doesn't wait for the warm-up of
-// a large one. It returns the copies that it has discarded in the later buckets. Only this bucket's
-// error is returned, because the other buckets are prepared when the rebalance reaches them.
+// rejoinAll calls [bucketWork.rejoin] for this bucket, and for the given buckets that the rebalance
+// will reach later. It handles the buckets in parallel, so that a small bucket doesn't wait for the
+// warm-up of a large one. It returns the diverged copies that it has deleted in the later buckets.
+//
+// It only returns this bucket's error. Errors in the later buckets are just logged, because those
+// buckets are prepared in full when the rebalance reaches them.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {
@@ -48,8 +50,9 @@ func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]
 	return discarded, err
 }
 
-// rejoin lets returning nodes rejoin the bucket. It does nothing unless the bucket has an empty
-// replica slot, and a node that once held the bucket is returning.
+// rejoin puts the old copies on returning nodes back into the bucket's empty replica slots. A
+// returning node is one that once held the bucket, and is to hold it again after this rebalance.
+// rejoin does nothing unless there is such a node, and the bucket has an empty slot.
 func (w *bucketWork) rejoin(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil || !planner.LacksReplicas(doc) {

@@ -16,7 +16,8 @@ type setProcess struct {
 	timers timers
 }
 
-// setTimerDue is the message of a timer of the set itself.
+// setTimerDue is sent when a timer fires that belongs to the [move.Set] as a whole, rather than to
+// one of its moves.
 type setTimerDue struct{ timer move.Timer }
 
 func newSet(env moveEnv, plans []move.Plan) *setProcess {
