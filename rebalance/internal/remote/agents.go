@@ -191,8 +191,10 @@ func (ag *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers detects mixed-up agent addresses. It reports whether the agent that answers at node's
-// configured agent address is in fact the agent of the node that the argument other names.
+// Answers detects that the address configured for one node's agent leads to the agent of a
+// different node. The argument node names the node whose configured address was dialled. Answers
+// reports whether the agent that was found at that address belongs to the node that the argument
+// other names.
 func (ag *Agents) Answers(other, node string) bool {
 	p := ag.peer(node)
 	if p == nil {
@@ -210,10 +212,13 @@ func (ag *Agents) EverReached() bool {
 	return slices.ContainsFunc(ag.all(), func(p *peer) bool { return p.snapshot().Instance != "" })
 }
 
-// Release makes a node's agent drop the requests that it has not started, even if the agent can't
-// be reached: the session is no longer renewed, and so expires. Release returns the time by which
-// the session has certainly expired. No new session is opened before then. Requests from the
-// previous manager are covered too.
+// Release makes a node's agent drop the requests that it has not started. That works even if the
+// agent can't be reached: the manager stops renewing the session, and the agent drops those
+// requests when the session expires.
+//
+// Release returns the time by which the session has certainly expired, and no new session is opened
+// before then. Any session that the previous manager had with the agent has also expired by that
+// time.
 func (ag *Agents) Release(node string) time.Time {
 	ag.mu.Lock()
 	p := ag.peers[node]
@@ -307,8 +312,8 @@ func (ag *Agents) announceNode(node string, silent error) {
 	}
 }
 
-// Expect sets which replications a bucket should have, for the metrics. Without chains none are
-// expected.
+// Expect tells the agents which replications a bucket should have, according to the given chains.
+// The agents only use that for their metrics. If the map is empty, they expect no replications.
 func (ag *Agents) Expect(bucket string, chains vbmap.Map) {
 	producers := bucketworker.Producers(chains)
 	for _, p := range ag.all() {

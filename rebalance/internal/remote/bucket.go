@@ -17,16 +17,18 @@ import (
 // bucket is a bucket that a node serves, or that still has to be stopped there. The fields are
 // guarded by peer.mu.
 type bucket struct {
-	// The field wanted means that the bucket should run at the agent. startRequested means that
-	// [Agents.Start] was called again after the bucket was last started. Commands then wait for the
-	// new start, because the agent may have stopped the bucket by itself in between.
+	// The field wanted means that the bucket should run at the agent.
+	//
+	// startRequested means that [Agents.Start] has been called, and that [peer.reconcile] has yet to
+	// act on that call. Commands for the bucket wait meanwhile, even if the bucket was started
+	// earlier, because the agent may have stopped it by itself since then.
 	wanted, startRequested bool
 	// instance is the agent process in which the bucket runs, or empty while the bucket is being
 	// started. err is why the bucket could not be started.
 	instance string
 	err      error
-	// lock is held while the bucket is being started or stopped, because HTTP requests may overtake
-	// each other.
+	// lock is held while a request to start or stop the bucket is under way. Only one such request is
+	// sent at a time, because concurrent HTTP requests could reach the agent in the wrong order.
 	lock chan struct{}
 }
 
@@ -159,18 +161,22 @@ type workerProxy struct {
 	// The field starting means that the bucket is being started. The field again means that another
 	// start was requested meanwhile.
 	starting, again bool
-	// pipelined has the commands that were pipelined with their predecessors, by vbucket.
+	// pipelined maps a vbucket to a [pipelinedCommand]: the vbucket's next command, which was sent in
+	// advance as part of the request for the previous command.
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
 	// steady means that the last query got the same answer as the one before, and that no query has
-	// been sent since. Only then may a query be sent over the [exchange], the shared stream of
-	// batched requests. Queries on the exchange can't be cancelled, so they must not pile up for a
-	// frozen engine.
+	// been sent since. So the bucket is idle, and its engine responds.
+	//
+	// Only then may the next query be sent over the [exchange], the shared stream of batched
+	// requests. A query on the exchange can't be cancelled. If every query were sent there, they
+	// would pile up while the engine is frozen.
 	steady atomic.Bool
 }
 
-// pendingCall is a change that has not been sent yet.
+// pendingCall holds what is needed to send a caller's command, and to reply to that caller. If the
+// command is a change, its pendingCall is stored until the [workerProxy] sends that change.
 type pendingCall struct {
 	from     actors.From
 	next     workercmd.Command
@@ -250,7 +256,8 @@ func (p *workerProxy) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// send sends the queued changes that don't have to wait for other changes.
+// send forwards to the agent all commands in p.queue whose turn has come. The others stay queued
+// until the commands that they have to wait for have ended.
 func (p *workerProxy) send(c *actors.Context) {
 	for _, next := range p.queue.Next() {
 		asked := p.pending[next.ID]
@@ -268,8 +275,12 @@ func (p *workerProxy) answer(ctx context.Context, command workercmd.Command, ask
 	asked.from.Reply(workercmd.Answer{Value: value, Err: p.publicError(err)})
 }
 
-// takePipelined copies the request ID and any answer into r if command was already pipelined with
-// its predecessor. Any other pipelined command for the vbucket is forgotten.
+// takePipelined prepares the request r for a command that the agent may have started already,
+// because the command was sent in advance with the previous command for its vbucket. In that case r
+// gets the ID under which the agent knows the command, so that it isn't executed twice. r also gets
+// the command's answer, if that has arrived.
+//
+// If a different command was sent in advance for the vbucket, takePipelined forgets it.
 func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	scope, vb := workercmd.ScopeOf(command)
 	if scope == workercmd.WholeBucket {
@@ -285,8 +296,9 @@ func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	}
 }
 
-// timeoutMargin is added to the agent's own timeout for a read. The original caller's timeout is
-// longer still, so that it gets the agent's specific error instead of a bare timeout.
+// timeoutMargin is how much longer the [workerProxy] waits for a read-only command than the agent
+// itself does. The proxy's caller waits longer still. So if the command times out at the agent, the
+// caller gets the agent's specific error, instead of a bare timeout.
 const timeoutMargin = time.Second
 
 func (p *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {

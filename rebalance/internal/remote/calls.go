@@ -52,7 +52,8 @@ func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, e
 	return answer.Gone, err
 }
 
-// AnswerStop sends an answer to a node that is marked as stopping.
+// AnswerStop tells a node's agent how the leading manager has answered the node's request for a
+// handover, which the node makes before it stops.
 func (ag *Agents) AnswerStop(ctx context.Context, node string, a handover.Answer) error {
 	return ag.callOptional(ctx, node, wire.HandoverRequest, a, new(struct{}))
 }

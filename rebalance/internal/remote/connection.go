@@ -175,8 +175,8 @@ func (p *peer) heartbeat(ctx context.Context, s *session, d time.Duration) error
 	return err
 }
 
-// errReleased means that no session is opened until the agent has dropped the requests that it has
-// not started.
+// errReleased means that no session may be opened yet, because [Agents.Release] is letting the
+// previous session expire. That expiry makes the agent drop the requests that it has not started.
 var errReleased = errors.New("no new session can be opened until the agent has dropped its queued commands")
 
 // errStoreLost means that another manager may have taken over the store by now.
@@ -191,8 +191,9 @@ func (p *peer) maxLease() time.Duration {
 	return min(lease, time.Until(p.Until()))
 }
 
-// extendLease records how long the session may last at the agent. It returns false if the agent is
-// being released.
+// extendLease records that the agent may keep the session open until the given time. It records
+// nothing, and returns false, while [Agents.Release] is letting the session expire. The session
+// must not be opened or renewed then.
 func (p *peer) extendLease(until time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -300,9 +301,10 @@ type report struct {
 	// traffic is the total traffic of moves since the agent was first reached, over all of its
 	// processes.
 	traffic uint64
-	// The field counted is the part of the current agent process's traffic counter that must not be
-	// added to the field traffic. That part has either been added already, or predates the first
-	// contact with the agent.
+	// The field counted is the last value of the current agent process's traffic counter that has
+	// been accounted for. Only an increase beyond that value is added to the field traffic. At the
+	// first contact with the agent, it is set to the counter's value, so that the traffic of earlier
+	// managers isn't added.
 	counted uint64
 }
 

@@ -26,7 +26,8 @@ type (
 	peersFollowed struct{ connected map[string]*peer }
 )
 
-// connect makes the directory update the connections.
+// connect tells the [directory] process that the set of agents, or their addresses, may have
+// changed. That process then starts and ends connections as needed.
 func (ag *Agents) connect() {
 	ag.System.Whereis(supervisorName + "/" + directoryName).Send(peersChanged{})
 }

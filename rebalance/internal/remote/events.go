@@ -241,8 +241,10 @@ func (es *eventStream) track(event dcp.Event) (instance string) {
 	return es.instance
 }
 
-// reportCrashes reports all replications into the node as crashed, because the agent has restarted
-// or its events were lost. A rebalance that fails needlessly is better than one that hangs.
+// reportCrashes publishes a crash event for every replication into the node. It is called when the
+// agent has restarted, or when some of its events were lost. In the second case the replications
+// may still be running, but a rebalance that missed a real crash would hang. It is better that the
+// rebalance fails needlessly.
 func (es *eventStream) reportCrashes(reason error) {
 	reason = es.peer.publicError(reason)
 	es.mu.Lock()
@@ -253,8 +255,9 @@ func (es *eventStream) reportCrashes(reason error) {
 	for link := range up {
 		known[link.Bucket] = true
 	}
-	// Replications that started before the first session have produced no events, so infer them
-	// from the producers that the agent has heard from.
+	// This manager has seen no events for replications that started before its first session with the
+	// agent. So if it knows of no replication in a bucket, assume one from each node whose engine has
+	// sent something to this node.
 	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
 			es.peer.heardFrom(func(producer string, _ time.Time) {

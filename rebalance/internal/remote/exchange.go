@@ -94,7 +94,9 @@ func (e *exchange) ask(ctx context.Context, r outgoing) (answer wire.Answer, err
 	}
 }
 
-// routeAnswer handles a line, and reports whether it is an answer.
+// routeAnswer takes a line from the agent's response stream. If the line is the answer to an order,
+// it passes the answer to the caller that waits for it, if any, and returns true. It returns false
+// if the line is an event.
 func (e *exchange) routeAnswer(line []byte) bool {
 	id, answer, _ := bytes.Cut(line, []byte(" "))
 	answered, ok := e.answers.LoadAndDelete(string(id))

@@ -27,11 +27,12 @@ type Options struct {
 	// Peer returns the address at which a node's agent listens, as host:port. It is called for each
 	// new connection.
 	Peer func(node string) (addr string, ok bool)
-	// TLS returns the configuration for a new connection. Nil means HTTP/2 without TLS,
-	// on loopback only.
+	// TLS returns the TLS configuration for a new connection. If the field is nil, connections use
+	// HTTP/2 without TLS, which is only allowed on loopback addresses.
 	TLS func() (*tls.Config, error)
-	// Name returns the name that the agent uses for its node. The client knows some nodes under a
-	// temporary name.
+	// Name returns the name by which a node's agent knows its own node. Usually that is the argument
+	// itself. But while the manager is trying out a node's new settings, it refers to the node by a
+	// temporary name, which the agent doesn't know.
 	Name func(node string) string
 	// Former returns the UUIDs of clusters that the node was taken over from; see [wire.Hello].
 	Former func(node string) []string

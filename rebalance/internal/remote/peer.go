@@ -29,8 +29,8 @@ const (
 	// minBackoff is the initial delay between two attempts. The delay doubles up to maxBackoff.
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
-	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65
-	// 536 vbuckets.
+	// maxAnswer limits the size of an answer. The limit is several times the size of an answer that
+	// lists the states of 65,536 vbuckets.
 	maxAnswer = 64 << 20
 	// maxShortValue limits the size of an answer in an exchange, where heartbeats and events may
 	// have to wait behind it. It is enough for 1,024 copies.
@@ -51,11 +51,11 @@ type peer struct {
 	// series makes request IDs unique even if the node is removed and added again.
 	series string
 	lastID atomic.Uint64
-	// left means that the agent was told to leave. It may belong to another cluster by now, so no
-	// new session is opened.
+	// left means that the agent was told to leave the cluster. It may belong to another cluster by
+	// now, so the manager opens no new session with it.
 	left atomic.Bool
-	// closed means that the [connection] process has ended, so a network connection opened by a
-	// late request would never be closed.
+	// closed means that the [connection] process has ended. [peer.dial] then fails, because nothing
+	// would ever close a network connection that a late request opened.
 	closed atomic.Bool
 	// running is a semaphore for [peer.run]. When a connection process is killed, its goroutine
 	// keeps running for a while. Without the semaphore, that goroutine could shut down the session
@@ -69,8 +69,9 @@ type peer struct {
 	// reportedInstance is the agent process that was last reported to [Options].Changed.
 	reportedInstance string
 	session          *session // nil if there is none
-	// expires is the time by which the agent will certainly have ended the session. The field
-	// released is the time before which no session may be opened or renewed.
+	// expires is the time by which the agent will certainly have ended the session, unless the
+	// session is renewed. The field released is set by [Agents.Release]. Until that time, no session
+	// may be opened or renewed, so that the current one expires.
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
@@ -82,11 +83,13 @@ func (p *peer) nextID() string { return p.series + "/" + strconv.FormatUint(p.la
 // session is a session with an agent.
 type session struct {
 	wire.Welcome
-	// cluster is the cluster's UUID when the session was opened. The UUID may change later.
+	// cluster is the UUID that the cluster had when the session was opened. If the cluster gets a new
+	// UUID, the session is ended, and a new one is opened.
 	cluster string
 	// clock is only used by the connection.
 	clock agentClock
-	// orders is the current exchange with the agent, nil if there is none.
+	// The field orders is the open [exchange], the stream over which small requests are sent to the
+	// agent in batches. It is nil if no exchange is open.
 	orders atomic.Pointer[exchange]
 	// life is cancelled when the session ends. Calling end ends the session on the manager's side,
 	// without notifying the agent.
@@ -154,21 +157,27 @@ type request struct {
 	instance string
 	// needsBucket makes the request wait until the bucket runs at the agent.
 	needsBucket bool
-	// onlyStops means that the request only stops something, so it is unnecessary if no
-	// agent is running.
+	// onlyStops means that the request only stops something at the agent. If the connection is
+	// refused, no agent is running, and there is nothing to stop. The request then fails at once,
+	// instead of waiting for the agent.
 	onlyStops bool
 	// short means that the request and its answer are so small that other requests can afford to
 	// queue behind them.
 	short bool
-	// known is the last answer to the same request, nil if answers are not kept. It is replaced by
-	// the new answer.
+	// The field known holds the previous answer to the same request, so that the agent needn't send
+	// the value again if it is unchanged. [peer.do] replaces it if the answer has changed. It is nil
+	// for requests whose answers aren't kept.
 	known *knownAnswer
-	// steady means that the answer is expected to be the same as the one in the field known.
+	// steady means that the answer is expected to be the same as the previous one, which is in the
+	// field known. The agent leaves out an unchanged value, so the request may be sent over the
+	// [exchange], like a short one.
 	steady bool
-	// next is the command that the agent may start as soon as this one has succeeded.
+	// The field next is a follow-up command that is sent in advance with this request. The agent may
+	// start it as soon as this request has succeeded, which saves a round trip.
 	next *wire.Next
-	// id is set if the request was already pipelined with its predecessor. earlyAnswer is then its
-	// answer, if one has arrived.
+	// id is the request's ID. It is only set beforehand if the command has already been sent in
+	// advance, as the follow-up of an earlier request. earlyAnswer is then the command's answer, if
+	// that came with the answer to the earlier request.
 	id          string
 	earlyAnswer *wire.Answer
 }
@@ -177,7 +186,8 @@ type request struct {
 type knownAnswer struct {
 	digest string
 	value  json.RawMessage
-	// decoded is set before the answer is shared.
+	// decoded is the decoded form of the field value. It is set before other goroutines can see this
+	// struct, so it needs no lock.
 	decoded any
 }
 
@@ -364,8 +374,12 @@ func (p *peer) isOutdated(s *session, err error) bool {
 	return wrong && s.cluster != p.Cluster()
 }
 
-// outgoing is a [wire.Order], or a [wire.Request] if Name is empty. Its arguments are encoded in
-// the same pass as the rest, because they are large if they contain a map.
+// outgoing is a request as the manager encodes it. Its JSON is that of a [wire.Order], or that of a
+// [wire.Request] if Name is empty.
+//
+// Unlike those types, it holds the arguments as a Go value, and not as finished JSON. So the
+// arguments are only processed once, together with the rest of the request. That matters because
+// arguments that contain a vbucket map are large.
 type outgoing struct {
 	Name string `json:"name,omitempty"`
 	wire.Request

@@ -39,12 +39,12 @@ type phases struct {
 	// defers makes [phases.setStates] put off the promotions that depend on whether a restarted
 	// node can be admitted. The caller must then call [phases.promoteDeferred]: see deferred.go.
 	defers bool
-	// streamTimeout is how long to wait for streams to open, before leaving them to open in the
-	// background. 0 means that the whole command is waited for. See
-	// [workercmd.OpenStreams].Patience.
+	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that take
+	// longer are opened in the background: see [workercmd.OpenStreams].Patience. If it is 0,
+	// openStreams waits until every stream has opened or failed.
 	streamTimeout time.Duration
-	// closeOnlyIfNeeded makes the first phase skip the nodes that have no stream to close, which
-	// saves a round trip.
+	// closeOnlyIfNeeded makes [phases.closeStreams] skip the nodes that have no stream to close,
+	// which saves a round trip.
 	closeOnlyIfNeeded bool
 	// awaitsPromotions makes each node wait for the promotions in other buckets before it sets this
 	// bucket's topologies: see apply_order.go.
@@ -150,15 +150,17 @@ func (p *phases) setStates(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// rememberPromotions records the seqno at which each copy was promoted, if some of the copy's data
-// was not on disk yet. The engine's failover log then has too low a seqno for the new branch: see
-// [Promotions].
+// rememberPromotions is called after a node has applied the given states. For each copy that has
+// become active while some of its data was not on disk yet, it records the seqno that the copy had
+// reached. That is needed because the engine's failover log starts the new branch at the last
+// persisted seqno, which is too low: see [Promotions].
 //
 // It skips a copy that has less data now than in the poll. That copy's engine has restarted with
-// only the persisted data, so its own failover log is correct.
+// only the persisted data, so its failover log is correct.
 //
-// An ephemeral copy is reported as fully persisted, but engine 7.6 always begins its new branch at
-// seqno 0. So rememberPromotions treats an ephemeral copy as having nothing on disk.
+// It treats a copy of an ephemeral bucket as having nothing on disk, although such a copy is
+// reported as fully persisted. The reason is that engine 7.6 always starts the new branch of an
+// ephemeral copy at seqno 0.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	hasNoDisk := p.MayBeEphemeral != nil && p.MayBeEphemeral(ctx, p.bucket)
@@ -172,7 +174,8 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 			promoted = append(promoted, s.VB)
 		}
 	}
-	// An error is ignored. Nothing is remembered then, and the engine's own log is used as it is.
+	// If a failover log can't be read, no seqno is recorded for that copy. Later decisions then use
+	// the engine's log without a correction.
 	histories, _ := p.readHistories(ctx, node, promoted)
 	for i, vb := range promoted {
 		if history := histories[i]; len(history.Entries) > 0 && history.High >= copies[vb].Complete {
@@ -231,7 +234,8 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 		}
 		for _, vb := range into.refused {
 			if p.result.Held[vb] != nil {
-				// The copies of a held vbucket haven't been compared, so none may be rolled back.
+				// Don't allow this rollback in the next round. The decision has left the vbucket unchanged
+				// without comparing its copies, so the rollback might lose data.
 				continue
 			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
@@ -251,10 +255,11 @@ func (p *phases) mayConnect(node string) bool {
 // streamsOf returns the streams to open for a vbucket. Normally these are the streams of its
 // decision.
 //
-// A vbucket that is held because one replica doesn't answer has no streams in its decision, but its
-// other replicas should keep replicating. A running worker restores its streams by itself. So
-// streamsOf only returns the streams of replicas whose workers don't know that they should have
-// one, because they have just been started.
+// The exception is a vbucket that is held (left unchanged) only because one replica doesn't answer.
+// Its decision lists no streams, but its other replicas should keep replicating. Most of them need
+// no help, because a worker restores the streams that it knows of by itself. But a worker that has
+// just been started knows of none. So streamsOf returns the streams for the replicas on such
+// workers.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -271,10 +276,13 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	return streams
 }
 
-// streams holds the streams that one node should have, as maps from vbucket to producer.
+// streams lists the streams that [phases.openStreams] opens into one node, and records the outcome.
+// The fields resume and open each map a vbucket to its producer.
 type streams struct {
-	// The streams in the field resume must not roll a copy back. The streams in the field open may
-	// do so, provided that their producer has been up since before the copies were compared.
+	// The field resume has the streams that are refused if they would roll their copy back. The field
+	// open has the streams that were refused for that reason in an earlier round, and may now roll
+	// their copy back. Even so, a rollback only happens if the producer hasn't restarted since before
+	// the copies were compared.
 	resume, open map[uint16]string
 	// refused lists the vbuckets whose streams the worker has refused, because they would have
 	// rolled a copy back.
@@ -325,9 +333,12 @@ func (p *phases) involvesBroken(d Decision) bool {
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })
 }
 
-// mayStream reports whether a decision must not be carried out, because of a node that has failed
-// in an earlier phase. Either that node may still have a stream of the vbucket that should have
-// been closed, or the decision involves the node.
+// mayStream reports whether a decision has to be skipped, because an earlier phase has failed on
+// some node. That is so in two cases:
+//
+//   - The failed node may still have a stream of the vbucket, which should have been closed. This
+//     case gives the method its name.
+//   - The failed node is in the decision's chain, or has one of its actions.
 func (p *phases) mayStream(d Decision) bool {
 	for node := range p.broken {
 		_, up := p.answers[node].Streams[d.VB]
@@ -358,7 +369,8 @@ func (p *phases) admit(ctx context.Context) {
 			case d.Hold != nil, p.mayStream(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
-				// The next round may still demote this copy, so its node isn't admitted yet.
+				// The decision isn't final, and the next round may still demote this active. So don't let
+				// clients use its node yet.
 				delete(refusing, node)
 			}
 		}
@@ -380,19 +392,25 @@ func (p *phases) admit(ctx context.Context) {
 	p.refused = lists.Keep(p.ready, func(node string) bool { return errors.Is(failed[node], errAdmissionRefused) })
 }
 
-// awaitedAdmission reports whether this round has admitted clients on a node, and has thereby made
-// more work possible for the next round. There are two kinds of such work. One is to delete stale
-// replicas, which is only done while their active serves clients. The other is to put the replicas
-// of a node that had refused admission back into their actives' topologies.
+// awaitedAdmission reports whether another round is needed because this round has let clients into
+// a restarted node. Two kinds of work have to wait for that:
+//
+//   - Deleting stale replicas, so that they can be rebuilt. That is only done while their active
+//     serves clients.
+//   - Putting the node's replicas back into their actives' topologies, if they were left out
+//     because the node had refused to let clients in.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
 	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0
 }
 
-// admitOn makes the undecided copies on a node dead, and then admits clients there.
+// admitOn lets clients into a restarted node. The argument undecided lists the vbuckets that this
+// round couldn't repair, and whose copies on the node are active. Those copies may be outdated, so
+// admitOn first sets them to dead.
 func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) error {
 	if err := p.silent[node]; err != nil {
-		// The decisions have ignored this node's copies, and one of them may be a second active.
+		// The node has failed or restarted since the poll, so the decisions have ignored its copies.
+		// One of them may be a second active of its vbucket, so don't let clients in.
 		return err
 	}
 	if len(undecided) > 0 {

@@ -17,8 +17,9 @@ import (
 // clients. So each node first promotes its copies, in all buckets, and only then sets the
 // topologies.
 
-// promotionTimeout is how long a bucket's topologies wait for the promotions in other buckets. It
-// is short, because durable writes may be waiting for those topologies.
+// promotionTimeout is how long a failover waits for a node to promote its copies in other buckets,
+// before it sets the topologies of this bucket's actives on that node. It is short, because durable
+// writes may be waiting for those topologies.
 const promotionTimeout = time.Second
 
 // pendingPromotions knows on which nodes the running failovers of all buckets have yet to promote
@@ -79,8 +80,8 @@ func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.Appl
 	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
 	p.promoting.remove(p.bucket, node)
 	if errors.As(err, new(*dcp.ApplyError)) {
-		// Only some vbuckets have failed. Do what the worker does within a single command: still
-		// try the remaining states, but delete no copy.
+		// The command has only failed for some vbuckets. Go on as the worker would if both parts were
+		// one command: still set the topologies, but delete no copy.
 		c.Delete = nil
 	} else if err != nil {
 		return err

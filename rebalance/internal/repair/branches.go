@@ -10,11 +10,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// beginBranches starts a new branch (an entry in the failover log) in one active on each node that
-// is about to be admitted after a clean stop. Without the new branch, a node to which nobody writes
-// would have the same data and branches at its next start as at this one. It would then look as if
-// the node had been given its earlier files again, so the node's copies would have to wait for the
-// other nodes: see insync/unchanged.go.
+// beginBranches starts a new branch (an entry in the failover log) on each node that has restarted
+// after a clean stop, and is about to let clients in. One active on each node is enough.
+//
+// The new branch shows at the node's next start that its files are current. If nobody writes to the
+// node, it would otherwise come back with the same data and branches as this time. That looks just
+// as if its earlier files had been put back, so its copies couldn't be trusted until they had been
+// compared with those on the other nodes: see insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {
@@ -28,11 +30,13 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether the active of a decision's vbucket is a suitable copy for
-// [phases.beginBranches]. Its node must need a new branch, and the vbucket must need no repair.
+// mayBranch reports whether [phases.beginBranches] may add an entry to the failover log of the
+// active in the given decision. The active's node must need such an entry, and the vbucket must
+// need no repair.
 //
-// An engine starts a branch at the last complete snapshot on disk. So the active must also have no
-// changes after that snapshot, or its replicas would be rolled back.
+// In addition, all of the active's changes must be in complete snapshots on disk. The engine starts
+// the new branch at the end of the last such snapshot, so replicas that have later changes would be
+// rolled back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()
 	answer := p.answers[node]

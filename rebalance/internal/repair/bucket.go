@@ -93,9 +93,10 @@ func (r *run) repair(ctx context.Context) {
 
 // needsNoRepair polls the servers, and reports whether there is nothing to repair.
 //
-// It only passes the poll to the tracker if all copies match the map. If they don't match, a node
-// may have been given another node's files, and the tracker would record wrong gaps from its
-// answer. Only a full round of repair checks whether a node has another node's files.
+// It only passes the answers to the bucket's [insync.Tracker] if all copies match the map. A
+// mismatch may mean that a node has been given another node's files, and the tracker would then be
+// misled about which copies are in sync. Only a full round of repair checks for such files, so the
+// answers are left to that round.
 func (r *run) needsNoRepair(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
@@ -117,8 +118,8 @@ func (r *run) needsNoRepair(ctx context.Context) bool {
 		record.matched.Store(in.Keep())
 	}
 	if r.known.ActiveHasGap(r.doc.Map) {
-		// An active may lack changes. It takes a full round to replace that active, or to report
-		// the possible loss.
+		// The tracker says that some active may be missing acknowledged changes. That needs a full
+		// round of repair, which either replaces the active or reports the possible loss.
 		return false
 	}
 	if r.known.Proving(r.doc.Map, answers) {
@@ -219,8 +220,9 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	// If a phase has failed on a node, another round is only worthwhile to reopen the streams that
-	// were refused because they need a rollback. Those streams never involve the failed node.
+	// Normally a run stops once a phase has failed on some node. The exception is that a stream was
+	// refused because it needs a rollback. Such a stream never involves the failed node, so another
+	// round can still open it.
 	return refused || (again && len(p.broken) == 0)
 }
 
@@ -254,13 +256,16 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	return all
 }
 
-// end ends a repair, and releases the bucket's workers. If nothing is left to repair, it also
-// clears the target map of the last rebalance, and the marks that package diverged has stored for
-// discarded copies.
+// end ends a repair, and releases the bucket's workers from the run's epoch.
+//
+// If nothing is left to repair, it also cleans up the store. It clears the target map of the last
+// rebalance. And it removes the entries (see [diverged.Mark]) that were stored to save the changes
+// of diverged copies, because those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
-	// Poll again if the run has changed states or admitted clients, for two reasons. Until the
-	// tracker has seen the new actives, a clean stop of their engine would look like a crash. And
-	// once clients are admitted, a replica without a stream falls behind, which has to be recorded.
+	// If the run has changed states or let clients into a node, poll again, so that the tracker
+	// learns the result. There are two reasons. If the tracker hasn't seen the new actives, it would
+	// mistake a clean stop of their engine for a crash. And once clients can write, a replica without
+	// a stream falls behind, which the tracker has to record.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
@@ -274,9 +279,11 @@ func (r *run) end(ctx context.Context) {
 	r.Maps.Changed(r.bucket)
 }
 
-// Resume opens missing streams, and repairs nothing else. A manager calls it if repairs are not
-// allowed when the manager starts. Resume skips a vbucket that needs any other repair, and a
-// vbucket whose chain includes a node that refuses clients.
+// Resume opens a bucket's missing streams, and repairs nothing else. A manager that starts while
+// repairs aren't allowed calls it, so that replication continues.
+//
+// Resume skips a vbucket if it needs any other repair, or if a node in its chain doesn't admit
+// clients.
 func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	run := r.begin(bucket)
 	if run.open(ctx) && run.check(run.claim(ctx, "janitor")) {
@@ -292,8 +299,9 @@ func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 func (p *poll) resume(ctx context.Context) {
 	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
 	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
-		// An interrupted failover may have excluded a replica that is still in the topology. Once
-		// that replica has a stream it confirms writes, so it must be a voter again first.
+		// An interrupted failover may have recorded a replica as excluded from its active's topology,
+		// although the topology still names it. Once that replica has a stream, it confirms durable
+		// writes again. So first record that the active may rely on it.
 		for _, d := range sound {
 			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}
@@ -302,9 +310,14 @@ func (p *poll) resume(ctx context.Context) {
 	}
 }
 
-// needsRepair reports whether a vbucket needs more than its streams, so that [Repairer.Resume] has
-// to skip it. Two flaws don't count: a leftover copy outside the chain, and a topology that only
-// differs from the chain in leaving out members, such as an excluded replica.
+// needsRepair reports whether a vbucket needs any repair other than opening its streams.
+// [Repairer.Resume] skips such a vbucket.
+//
+// Two harmless deviations from the map are ignored:
+//
+//   - A leftover copy on a node outside the chain.
+//   - A topology that omits some members of the chain, such as a replica that was taken out of it
+//     for not answering.
 func (p *poll) needsRepair(d Decision) bool {
 	chain := p.doc.Map[d.VB]
 	matters := func(a Action) bool {

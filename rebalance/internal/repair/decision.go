@@ -138,11 +138,15 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others. The copy that the map names as active then wins, and
-		// the replicas lose any plain writes that this copy lacks. But the copy must meet two
-		// conditions. It must have the data of all dead copies, which may have acknowledged writes
-		// while they were active. And it must have the durable writes that replicas have confirmed,
-		// because those writes may have been acknowledged to clients.
+		// No copy has the data of all others. Fall back to the copy that the map names as active. The
+		// replicas then lose any plain writes that this copy lacks.
+		//
+		// The copy has to meet two conditions:
+		//
+		//   - It has the data of all dead copies. A dead copy may have been active, and have
+		//     acknowledged writes to clients.
+		//   - It has the durable writes that the replicas have confirmed, because those may have been
+		//     acknowledged too.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -161,18 +165,20 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	return v.apply(best, chain)
 }
 
-// decideWithoutData decides on a vbucket that has no active, and none of whose members has any
-// data. The argument holders lists the other servers that do have data. The first of these cases
-// applies:
+// decideWithoutData decides on a vbucket that has no active, and no data on any node of its chains.
+// The argument holders lists the servers outside the chains that do have data. The first matching
+// case decides:
 //
-//   - A node has returned from a handover, and its old copy has the data of all holders. That copy
-//     becomes the active, because it is better than an empty one.
-//   - There are other holders. The vbucket is held, because it is unknown how old their data is.
-//   - The chain is empty. The vbucket is held.
-//   - The active's copy has vanished, and a node that has handed over is still away, and may have
-//     left the chain's empty slot. The chain is emptied to wait for that node, so that nothing
-//     recreates the vbucket without an operator's consent.
-//   - Otherwise the map's active is made active, although it is empty.
+//   - A node has come back after a handover, and its old copy has the data of all holders. That
+//     copy becomes the active, because it is better than an empty one.
+//   - Some server outside the chains has data. The vbucket is left unchanged, because it is unknown
+//     how old that data is.
+//   - The chain is empty. The vbucket is left unchanged.
+//   - The active's copy has vanished, but a node that left in a handover, and is still away, may
+//     have an old copy. An empty slot in the chain is the sign that the node may have been a
+//     member. The whole chain is then emptied to wait for that node, so that nothing recreates the
+//     vbucket without an operator's consent.
+//   - Otherwise the node that the map names as active gets an empty active.
 func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
 	old, hold := v.pick(returned, holders)
@@ -194,14 +200,17 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	return v.apply(active, v.chain)
 }
 
-// pickMember chooses the copy to make active, or returns "" if no copy is safe. The argument
-// candidates lists the members that have data, and holders all servers that do. It tries three
-// kinds of copy in turn:
+// pickMember chooses the node whose copy is to become active, or returns "" if no choice is safe.
+// The argument holders lists all servers that have data of the vbucket. The argument candidates
+// lists those of them that are in the current or the fast-forward chain.
+//
+// It tries three kinds of copy in turn:
 //
 //  1. A candidate that has the data of all holders.
-//  2. A copy outside the chains that has the data of all holders, and has only ever been written to
-//     by a stream. If a move was building that copy, it may have the last writes.
-//  3. A candidate that is in sync, and has the data of all holders except the excluded replicas.
+//  2. A replica or pending copy outside the chains that has the data of all holders. A move may
+//     have been building that copy, so it may have the last writes.
+//  3. A candidate that is in sync, and has the data of all holders except the replicas that were
+//     taken out of the topology: see [view.isExcluded].
 func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	best, hold := v.pick(candidates, holders)
 	if hold != nil || best != vbmap.Undefined {
@@ -224,9 +233,11 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Only demote the active for now, so that the next decision can compare copies that no
-		// longer change. The next decision can only choose an active if a member of the chain has
-		// data, so the chain must name either the better copy or the demoted one.
+		// Another copy has more data than the active. For now, only set the active to dead, so that the
+		// next decision can compare copies that no longer change.
+		//
+		// That decision can only choose an active if some member of the chain has data. So if the
+		// better copy isn't a member, use a chain that names the demoted copy.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -240,13 +251,13 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan returns a node whose copy has all the data of the only active, and more, or "" if
-// there is none. Such a copy exists if the active's engine was killed or given older files, and
-// came back with less data than its replicas.
+// betterThan takes the node with a vbucket's only active copy. It returns a node whose copy has all
+// of that active's data and more, or "" if there is none. Such a copy exists if the active's engine
+// was killed or given older files, and came back with less data than its replicas.
 //
-// If the active has been admitted since then, and has taken new writes, no copy is better. The
-// vbucket is then held as a conflict if the active lacks durable writes that a member has
-// confirmed.
+// If clients have written to the active since it came back, each side has data that the other
+// lacks, so no copy is better. betterThan then returns a [Hold] for a conflict if the active lacks
+// durable writes that a member of the chains has confirmed.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -257,9 +268,10 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// A copy outside the chains may be one that a move was building, so it too may have writes
-		// that the active has lost. If the active is empty, copies outside the chains are ignored,
-		// because they could then just as well be outdated leftovers.
+		// Also compare the active with the copies outside the chains. A move may have been building
+		// such a copy, so it may have writes that the active has lost. But don't do that for an empty
+		// active. An outdated leftover copy would have more data too, and couldn't be told from a newer
+		// one.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -273,8 +285,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 				ahead = append(ahead, node)
 			}
 			if slices.Contains(members, node) {
-				// Only members can cause a conflict. A copy outside the chains isn't rolled back,
-				// and is kept if it has diverged.
+				// Only a copy in the chains can cause a conflict, because only such a copy would be rolled
+				// back. A copy outside the chains is simply kept if it has diverged.
 				named = append(named, node)
 			}
 		case unread:
@@ -292,9 +304,12 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the members whose data must all be in the given node's active copy, for
-// that copy to stay active with the given chain. These members' copies may hold acknowledged
-// writes, which would be lost when the copies are rolled back or dropped.
+// mustBeContained takes the node with a vbucket's only active copy, and the chain that the vbucket
+// is going to get. It returns the members whose copies may have acknowledged writes that this
+// active lacks.
+//
+// The active may only stay active if it has all the data of those members. Otherwise the writes
+// would be lost when their copies are rolled back or deleted.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -373,9 +388,9 @@ func (v *view) isSwap() bool {
 	return slices.Equal(sorted(v.chain.Members()), sorted(v.fastForward.Members()))
 }
 
-// fastForwardReady reports whether the copies that the fast-forward chain names as replicas are
-// already in the replica state. If the old active is one of them, its copy may instead be dead, as
-// a takeover leaves it.
+// fastForwardReady reports whether all replicas of the fast-forward chain are already in the
+// replica state. The old active may be one of those replicas. It also counts as ready if it is
+// dead, because that is the state in which a takeover leaves it.
 func (v *view) fastForwardReady() bool {
 	return !slices.ContainsFunc(v.fastForward.Replicas(), func(node string) bool {
 		state := v.copies[node].State
@@ -451,10 +466,12 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				return Decision{}, v.needHistory([]string{active, node})
 			case no:
 				discard := slices.Contains(v.discard, node) && !isProtected
-				// The copy has data that the active lacks. That data may be dropped without consent
-				// in two cases. It may consist of plain writes that the active has lost itself, as
-				// when it was killed while a move was building this copy. Or it may consist of
-				// durable writes that never succeeded.
+				// The copy has data that the active lacks. It may only be deleted if the caller has allowed
+				// that, or if the extra data is of one of these kinds:
+				//
+				//   - Plain writes that the active once had, and has lost. For example, the active was
+				//     killed while a move was building this copy.
+				//   - Durable writes that never succeeded.
 				if !lostTail(v.copies[active], c) && !isUncommitted(v.copies[active], c) {
 					if !discard {
 						decision.Kept = append(decision.Kept, node)

@@ -33,9 +33,14 @@ type FailoverCase struct {
 	// replicates from.
 	Fed map[string]string
 	// Lacks describes the acknowledged writes that all survivors may be missing: see
-	// [insync.Tracker.Lacks]. Endangered describes the inherited writes that a surviving active may
-	// abort if it loses its majority: see [insync.Tracker.Endangered]. Each is nil if there is no
-	// such risk.
+	// insync.Tracker.Lacks.
+	//
+	// Endangered is about an active that survives, but was itself promoted earlier. It describes the
+	// durable writes that this active has received from its predecessor, and has yet to commit. The
+	// active may abort them if the failover leaves its chain without a majority: see
+	// insync.Tracker.Endangered.
+	//
+	// Each field is nil if there is no such risk.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -53,16 +58,18 @@ type FailoverDecision struct {
 	Lost bool
 }
 
-// DecideFailover is like [Decide], but for a failover. Unless it holds the vbucket, its chain no
-// longer names the failed-over nodes, and has as many slots as before. It has three more rules:
+// DecideFailover is like [Decide], but for a failover. The resulting chain no longer names the
+// failed-over nodes, and has as many slots as before. If the decision has a [Hold], the chain is
+// unchanged instead.
 //
-//   - It holds the vbucket if acknowledged changes may be lost, according to the fields Lacks and
-//     Endangered.
+// DecideFailover has three more rules than Decide:
+//
+//   - It holds the vbucket if c.Lacks or c.Endangered says that acknowledged changes may be lost.
 //   - It holds the vbucket if a new active is needed, and no survivor has the data of all others.
 //   - It never deletes a copy.
 //
-// AllowUnsafe lifts the first two rules. RiskDurable and Emptied each accept a part of the loss
-// that the first rule prevents.
+// If c.AllowUnsafe is set, the first two rules don't apply. c.RiskDurable and c.Emptied each waive
+// the first rule for certain losses: see [FailoverCase].
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
@@ -96,8 +103,9 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	survivors := v.chain.Members()
 	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || (c.RiskDurable && c.Lacks.InSync)
-	// The survivors only count as incomplete once all of them have answered. A silent survivor may
-	// have everything, so the vbucket is then held below for lack of an answer.
+	// Only report that the survivors may lack changes if all of them have answered. One that hasn't
+	// answered may have all the changes. In that case, the code below holds the vbucket with the
+	// reason NoAnswer.
 	if !accepted && len(survivors) > 0 && len(v.silentNodes(survivors)) == 0 && !c.isServing() {
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
@@ -174,12 +182,14 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision}, hold
 }
 
-// promoteHalfBuilt decides on a vbucket that has only half-built copies left. It promotes the copy
-// that has received the most, if that is safe or the caller accepts the loss.
+// promoteHalfBuilt decides on a vbucket whose remaining copies were all still receiving their first
+// snapshot. It promotes the copy that has received the most, if that is safe or the caller accepts
+// the loss.
 //
-// The promotion is only safe if the vbucket was empty until a few seconds ago, so that the
-// unfinished snapshot covers nothing but the writes of those seconds. It isn't enough that the copy
-// counts as in sync, because it may have been rolled back to zero since the last poll.
+// A part of a snapshot may lack documents of any age. So the promotion is only safe if the vbucket
+// was empty until a few seconds ago. The copy can then only lack the writes of those seconds. It
+// isn't enough that the copy counts as in sync, because it may have been rolled back to zero since
+// the last poll.
 func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	half := v.halfBuiltNodes()
 	best := v.mostAdvanced(half)
@@ -280,13 +290,13 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	return vbmap.Chain(members).Aligned(len(c.Chain)), nil
 }
 
-// canFollow reports whether an old copy may become a replica of the given active. The caller has
-// already checked with [contains] that the active has the old copy's data. The old copy still
-// doesn't qualify if it has durable writes that the active lacks.
+// canFollow reports whether an old copy may become a replica of the given active. It may not if it
+// has durable writes that the active lacks.
 //
-// [contains] overlooks such writes on a dead copy, where they are known to have failed. On a
-// replica they would look like writes that may have succeeded. So canFollow compares the old copy
-// as if it were a replica already.
+// The caller has already checked with [contains] that the active has the old copy's data, but that
+// check isn't enough. It ignores the uncommitted durable writes of a dead copy, because they are
+// known to have failed. Once the copy is a replica, the same writes would look as if they may have
+// succeeded. So canFollow compares the old copy as if it were a replica already.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

@@ -8,12 +8,17 @@ import (
 )
 
 // A finding records that the copies of a vbucket have different documents, or that one of them is
-// unreadable. Package findings says which copies are then good, and which are protected. This file
-// makes repairs and failovers prefer the good copies, and keep the protected ones.
+// unreadable. Package findings then calls a copy good if it is readable, and its documents aren't
+// in doubt. It calls a copy protected if the active isn't good, and this copy may be better.
+//
+// This file makes repairs and failovers prefer good copies as actives, and keeps them from deleting
+// protected ones.
 
-// goodFirst sorts the candidates for a new active by what the finding says about them. The nodes
-// with good copies come first. Next come the nodes whose copies were equal to the active's when
-// they were compared, because clients then keep seeing the same documents.
+// goodFirst sorts the candidates for a new active by preference, if the vbucket's copies were found
+// to differ or to be unreadable. First come the nodes whose copies are known to be good: see
+// package findings. Next come the nodes whose copies had the same documents as the active in that
+// comparison, because with such a copy, clients keep seeing the same documents. All other nodes
+// come last.
 func (v *view) goodFirst(nodes []string) []string {
 	if !v.finding.IsOpen() {
 		return nodes
@@ -54,9 +59,12 @@ func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
 	return heir, nil
 }
 
-// withoutUnbuildable removes from a chain the replicas that would have to be built from scratch, if
-// the vbucket's finding forbids building them. A finding forbids that if the active is unreadable,
-// or if the new copy would overwrite a protected copy. The argument stale is as in
+// withoutUnbuildable removes from a chain the replicas that would have to be built from scratch,
+// but must not be. That only happens if the vbucket's copies were found to differ or to be
+// unreadable. A replica must then not be built from an unreadable active, nor overwrite a copy that
+// may be better than the active: see package findings.
+//
+// The argument stale lists the nodes whose copies can't resume their streams, as in
 // [Decision].Stale.
 func (v *view) withoutUnbuildable(chain vbmap.Chain, stale []string) vbmap.Chain {
 	if !v.finding.IsOpen() {

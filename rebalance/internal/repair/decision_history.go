@@ -37,10 +37,12 @@ type Copy struct {
 	FailoverLog []kv.FailoverEntry
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
-	// Unadmitted means that the copy came back from a restart as an active, and hasn't been
-	// compared with the other copies since. The field Loaded is then the last seqno that the copy
-	// had in its file. The engine has made any later changes by itself, while it was not admitted,
-	// so no other copy has them.
+	// Unadmitted means that the copy came back from a restart as an active, and hasn't been compared
+	// with the other copies since.
+	//
+	// The field Loaded is then the last seqno that the engine found in the copy's file. The copy may
+	// have later changes, such as expirations. But the engine has made those before the manager let
+	// clients in, and before it had any streams, so no other copy has them.
 	Unadmitted bool
 	Loaded     uint64
 	// ResumesFrom, HasLowerTTL and MarkedStale decide whether the copy is stale: see
@@ -51,19 +53,23 @@ type Copy struct {
 	// HasLowerTTL means that the copy has a lower maximum TTL for some collection than the bucket
 	// has now. The copy may therefore have missed a change that raised that limit.
 	HasLowerTTL bool
-	// MarkedStale means that a maximum TTL was raised while the copy's node was away from the
-	// bucket. The node's streams may have kept running after its failover, so the copy may already
-	// have applied the old limit to new documents.
+	// MarkedStale means that the copy must be rebuilt, because a maximum TTL was raised after its
+	// node had been failed over. The node's streams may have outlasted the failover. The copy may
+	// then have received new documents, and applied the old, lower limit to them.
 	MarkedStale bool
-	// Producer is the node from which the copy's worker has been told to replicate. It is only set
-	// for a member of the chain whose node admits clients. A copy that already replicates from its
-	// active has been checked for staleness before.
+	// Producer is the node from which the copy's worker has been told to replicate. It is only set if
+	// the copy is in the chain, and its node admits clients.
+	//
+	// If the producer is the active, [view.isStale] needn't check whether the copy has to be rebuilt.
+	// That was checked before the copy got its stream.
 	Producer string
 }
 
-// sharable caps a seqno at the last change that this copy can have in common with another copy. A
-// node has no streams before it is admitted, so an unadmitted copy shares nothing beyond the seqno
-// that it has loaded from its file.
+// sharable returns the given seqno, lowered if necessary to the last change that this copy can have
+// in common with any other copy.
+//
+// That only affects a copy with the field Unadmitted set. Its node has had no streams since it
+// restarted, so no other copy has the changes after c.Loaded, the last seqno that was in its file.
 func (c Copy) sharable(seqno uint64) uint64 {
 	if c.Unadmitted {
 		return min(seqno, c.Loaded)
@@ -100,13 +106,14 @@ func (c Copy) isReplicatedOnly() bool {
 // again.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledgedPart returns the copy as it would be without its newest branch, if the copy is dead
-// and that branch has no change that clients could see. Otherwise it returns the copy as it is.
+// acknowledgedPart returns the copy as it should be compared with other copies. Normally that is
+// the copy itself. But if the copy is dead, and its newest branch has no change that clients could
+// see, the result omits that branch and its changes.
 //
-// Such a branch arises when a killed engine comes back with an active that has been replaced.
-// Before the copy can be demoted, the engine commits or aborts its pending durable writes, which
-// uses new seqnos. If none of that is visible to clients, it mustn't make the copy count as
-// diverged.
+// Such a branch arises when a killed engine comes back with an active, although another copy has
+// become active meanwhile. Before the manager can demote the old active, the engine commits or
+// aborts its pending durable writes, which uses new seqnos. If none of that is visible to clients,
+// those seqnos mustn't make the copy count as diverged.
 func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
@@ -162,17 +169,21 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno looks for the branch on which the second copy, part, has its latest data. It reports
-// whether the first copy, whole, has that branch too, and up to which seqno the first copy follows
-// it.
+// commonSeqno finds out how far the copy in the argument whole follows the history of the copy in
+// the argument part. It takes the branch on which the second copy has its latest changes, and looks
+// for that branch in the first copy.
+//
+// The result shared reports whether the first copy has the branch. If so, the result seqno is the
+// first copy's last seqno on it.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// The second copy may have newer branches without any changes. If the first copy has one of
-	// those, that proves a shared history just as well. This matters because a failover log has a
-	// limited length: after many crashes, such empty branches are the only entries left.
+	// Search the second copy's failover log from its newest branch back to the one with its latest
+	// changes. The newer branches are empty, but if the first copy has one of them, that proves a
+	// shared history just as well. This matters because a failover log has a limited length: after
+	// many crashes, empty branches are the only entries left.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -234,15 +245,18 @@ func lostTail(active, part Copy) bool {
 	return part.isReplicatedOnly() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// isUncommitted reports whether the second copy, part, is a former active that is only ahead of the
-// given active by durable writes that it never committed. That happens if it was failed over while
-// clients were writing. No client was told that those writes had succeeded, so they may be dropped.
-// The copies' failover logs must have been read, if [contains] needs them.
+// isUncommitted reports whether the copy in the argument part is a former active whose only extra
+// data, compared with the given active, is durable writes that it never committed. That happens if
+// it was failed over while clients were writing. No client was told that those writes had
+// succeeded, so they may be dropped.
 //
-// On any other kind of copy, a durable write that isn't committed may still have succeeded. A
-// replica only receives the commit after the client has got its answer. And a former active that
-// was killed may have lost a commit that was only in memory. A killed active can be recognised by
-// its newest branch, which begins at the end of its data.
+// The result is false for two kinds of copy on which an uncommitted write may still have succeeded:
+//
+//   - A replica, because it only receives the commit after the client has got its answer.
+//   - A former active whose engine was killed, because it may have lost a commit that was only in
+//     memory. The sign of a kill is that the copy's newest branch begins at the end of its data.
+//
+// The copies' failover logs must have been read, if [contains] needs them.
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Hold says why a decision leaves a vbucket unchanged. Usually the reason is that any change could
-// lose data, or that more has to be known first.
+// A Hold is the reason why a decision leaves a vbucket unchanged. Such a vbucket is called held.
+// Usually any change could lose data, or the decision needs more information first.
 type Hold struct {
 	Why Reason
 	// Nodes are the nodes that the reason is about: see the constants of [Reason]. In a conflict,
@@ -14,8 +14,8 @@ type Hold struct {
 	Nodes []string
 	// Copies holds the conflicting copies, by node.
 	Copies map[string]Copy
-	// Since is the time from which the copies of an [Incomplete] vbucket may be missing changes, or
-	// the Unix epoch if that time is unknown.
+	// Since is only set for the reason [Incomplete]. The remaining copies may be missing changes that
+	// were made after this time. It is the Unix epoch if the time is unknown.
 	Since time.Time
 }
 

@@ -33,12 +33,14 @@ func (v *view) isStale(active, node string) verdict {
 	return no
 }
 
-// resumeSeqno returns the lowest seqno from which an old copy may end up resuming its stream from
-// the given source. Normally that is the seqno up to which the two copies have the same history.
+// resumeSeqno returns the lowest seqno from which an old copy might resume, if it gets a stream
+// from the given source. Normally that is the seqno up to which the two copies have the same
+// history.
 //
-// If the old copy has to be rolled back, the result is 0. An engine rolls a copy back to one of its
-// earlier writes to disk, which may be long before the histories part. So the rollback may undo any
-// deletion.
+// If the old copy has to be rolled back first, the result is 0, because it is unknown how far the
+// rollback goes. An engine rolls a copy back to one of its earlier states on disk, which may be
+// from long before the histories part. So the rollback may undo any deletion that the copy has
+// received.
 func resumeSeqno(source, old Copy) uint64 {
 	fork := forkSeqno(source, old)
 	if end, _ := branchEnd(source, old.UUID); old.UUID != source.UUID && max(fork, end) < old.HighSeqno {
@@ -47,7 +49,9 @@ func resumeSeqno(source, old Copy) uint64 {
 	return fork
 }
 
-// isStaleAt reports whether the copy must not resume from a seqno.
+// isStaleAt reports whether the copy could end up with other documents than its active if it
+// resumed its stream from the given seqno. That is so if it may have missed the raise of a maximum
+// TTL, or a deletion whose tombstone has been purged since.
 func (c Copy) isStaleAt(seqno uint64) bool { return c.HasLowerTTL || seqno < c.ResumesFrom }
 
 // staleNodes returns those of nodes whose copies are stale.

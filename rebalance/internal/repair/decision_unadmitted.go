@@ -7,25 +7,29 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A restarted engine changes its actives even before it is admitted: it serves deletes and touches,
-// expires documents, and creates collections. If such an unadmitted copy has come back with less
-// data than its replicas, these changes make it diverge. The copy and its replicas then each have
-// data that the other side lacks.
+// A restarted engine changes its actives even before the manager lets clients in: it serves deletes
+// and touches, expires documents, and creates collections. Such an active is called unadmitted
+// until it has been compared with the other copies. If it has come back with less data than its
+// replicas, these changes make it diverge: the active and its replicas then each have data that the
+// other side lacks.
 //
-// This is resolved as if the node were failed over, and added back at once. The diverged copy is
-// set to dead, its changes are saved, and the best of the other copies becomes the active. Then the
-// diverged copy is deleted, and rebuilt from scratch.
+// This file resolves that as if the node were failed over, and added back at once. The diverged
+// copy is set to dead, its changes are saved, and the best of the other copies becomes the active.
+// Then the diverged copy is deleted, and rebuilt from scratch.
 //
 // It wouldn't be enough to make the diverged copy a replica, and rely on a rollback. After a clean
-// stop the engine starts no new branch, so a stream wouldn't detect that the copy has diverged.
+// stop the engine adds no entry to the failover log, so a stream wouldn't detect that the copy has
+// diverged.
 
-// decideUnadmitted handles a node whose copy is unadmitted, and has diverged from the other copies.
-// To find out whether the copy has diverged, decideUnadmitted first makes a decision as if that
-// copy were empty. The active that this decision chooses is called the heir. decideUnadmitted then
-// compares the unadmitted copy with the heir.
+// decideUnadmitted decides on a vbucket if the given node's copy came back from a restart as an
+// active (see [Copy].Unadmitted), and has diverged from the other copies.
 //
-// If the result diverged is false, the usual rules apply to the vbucket. Otherwise the caller must
-// use the returned decision or hold.
+// To find out whether the copy has diverged, it first makes a decision as if that copy were empty.
+// The active that this decision chooses is called the heir. The copy has diverged if it and the
+// heir each have data that the other lacks.
+//
+// If the result diverged is true, the caller must use the returned decision or hold. Otherwise the
+// caller must decide by the usual rules.
 func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool) {
 	own := v.copies[node]
 	if !own.Unadmitted || !own.hasData() {
@@ -55,10 +59,11 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
 	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
-		// The other copies may lack durable writes that the unadmitted copy has, so the heir must
-		// not replace it. If the two copies are on different branches, the usual rules can deal
-		// with them. But on the same branch, those rules would let a stream mix the two histories,
-		// so the vbucket is held.
+		// The other copies may lack durable writes that the restarted copy has, so none of them may
+		// replace it. What happens instead depends on the newest branches of the restarted copy and the
+		// heir. If they differ, return false, because the usual rules can deal with that. If they are
+		// the same, hold the vbucket. The usual rules would open a stream between the copies, which
+		// would not notice the divergence, and would mix their histories.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true
@@ -69,9 +74,12 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	return decision, nil, true
 }
 
-// hasFileOf reports whether the heir has all the data that an unadmitted copy has loaded from its
-// file. If it has, any acknowledged durable write that the heir lacks is missing from the
-// unadmitted copy too, so holding the vbucket would protect nothing.
+// hasFileOf takes an active that has just restarted, in the argument unadmitted, and the copy that
+// would replace it, in the argument heir. It reports whether the heir has all the data that the
+// restarted copy has loaded from its file.
+//
+// If so, the replacement is safe. Any acknowledged durable write that the heir lacks is missing
+// from the restarted copy too, so keeping that copy would save nothing.
 func hasFileOf(heir, unadmitted Copy) bool {
 	return forkSeqno(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
 }

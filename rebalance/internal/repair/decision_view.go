@@ -32,8 +32,9 @@ type Case struct {
 	// and may still have active copies. But it doesn't get back a vbucket that another node has
 	// taken over.
 	Replaced []string
-	// HandedOver lists the nodes that have left the bucket in a handover, and may still have a copy
-	// from before that. Such a node is only among the servers once its return has begun.
+	// HandedOver lists the nodes that have left the bucket in a handover: they moved their actives
+	// away, and were then failed over. Such a node may still have the copy that it had when it left.
+	// It is only in Servers once the manager has begun to add it back.
 	HandedOver []string
 	// Reserved lists the joining nodes whose old copies a move may want to reuse. The decision
 	// keeps such a copy although it is outside the chain, provided that it can still become a
@@ -48,9 +49,10 @@ type Case struct {
 	// Gaps says, by node, which changes the copies in Chain may be missing. A copy without an entry
 	// is in sync.
 	Gaps map[string]insync.Gap
-	// Replaceable lists the nodes whose copies are unadmitted, and could be failed over without a
-	// loss. Unsaved lists the nodes whose diverged changes this run has failed to save, so that
-	// their unadmitted copies must not be discarded.
+	// Both fields are about copies that came back from a restart as actives: see [Copy].Unadmitted.
+	// Replaceable lists the nodes with such a copy that could be failed over without a loss. Unsaved
+	// lists the nodes on which this run has failed to save the changes that only such copies have.
+	// Those copies must not be deleted.
 	Replaceable, Unsaved []string
 	// Refusing lists the nodes of Chain that have refused admission, and haven't been admitted
 	// since. Their replicas can't confirm any write.
@@ -145,9 +147,8 @@ func (v *view) halfBuiltNodes() []string {
 	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
 
-// durableBeyond compares the copies on several nodes with the copy on the node in the first
-// argument. It returns the nodes whose copies have confirmed durable writes that this first copy
-// lacks.
+// durableBeyond returns those of the given nodes whose copies have confirmed durable writes that
+// the reference copy lacks. The reference copy is the one on the node in the first argument.
 func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
@@ -160,21 +161,27 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// isExcluded reports whether node's replica is excluded from the topology. If so, the in-sync
-// copies have every durable write that the replica helped to acknowledge, and any extra data on the
+// isExcluded reports whether a node's copy is a replica that has provably been taken out of its
+// active's topology, although the chain still names it.
+//
+// A new active needn't have all the data of such a replica. Every durable write that the replica
+// has helped to acknowledge is also on the copies that are in sync. So any extra data on the
 // replica consists of plain writes from a lost active.
 func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the topology to give to the active of a chain. It leaves out the excluded
-// replicas. If a majority would need replicas on nodes that refuse admission, it leaves those out
-// too.
+// topology returns the topology to give to the active of a chain. Normally it is the chain without
+// two kinds of replica:
 //
-// There is one exception. If a copy is already active and its topology has a majority, the new
-// topology must keep a majority, because engine 8.0.1 may otherwise abort acknowledged writes. In
-// that case the topology keeps the replicas on the refusing nodes. If those aren't enough for a
-// majority, it keeps the excluded replicas too.
+//   - The replicas that have been excluded from the topology earlier.
+//   - The replicas on nodes whose engines refuse to let clients in, if a majority would need them.
+//     Such replicas confirm nothing, so durable writes would wait for them in vain.
+//
+// The exception is a copy that is already active, and whose current topology has a majority. Its
+// new topology must have a majority too, because engine 8.0.1 may otherwise abort acknowledged
+// writes. So the replicas on refusing nodes stay in the topology. If that isn't enough for a
+// majority, the excluded replicas are put in too.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {
@@ -185,9 +192,12 @@ func (v *view) topology(chain vbmap.Chain) [][]string {
 	return [][]string{topology}
 }
 
-// covers reports whether a node's copy has every acknowledged durable write that the copies on the
-// other nodes have confirmed. That is known if the copy is in sync, and all those other copies are
-// excluded replicas.
+// covers reports whether a node's copy is known to have every acknowledged durable write that the
+// copies on the other given nodes have confirmed.
+//
+// That is known if the node's copy is in sync, and all the other copies are replicas that have been
+// taken out of the topology. A replica only counts as taken out once the copies that are in sync
+// have those writes: see [view.isExcluded].
 func (v *view) covers(node string, others []string) bool {
 	return v.inSync(node) && len(lists.Keep(others, v.isExcluded)) == len(others)
 }

@@ -8,18 +8,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 )
 
-// A restarted node may turn out to refuse admission, because its disk is full. Its replicas then
-// confirm no writes. That is a problem for a new active that has inherited durable writes, and
-// needs such a replica for its majority. The new active could never commit the inherited writes, so
-// clients' durable writes would queue up behind them. Nor could the refusing node be failed over,
-// because that would endanger the inherited writes: see [insync.Tracker.Endangered].
+// A restarted node may turn out to be unable to admit clients, because its disk is full. Its
+// replicas then confirm no writes.
 //
-// So such a promotion is deferred until the repair has tried to admit the node. If the node has
-// refused, the new active gets a topology without it.
+// That is a problem when a copy is promoted that has uncommitted durable writes from the previous
+// active, and needs such a replica for its majority. The new active could never commit those
+// writes, so clients' durable writes would queue up behind them. Nor could the node with the full
+// disk be failed over, because the new active might then abort the writes: see
+// [insync.Tracker.Endangered].
+//
+// So such a promotion is deferred until the repair has tried to let clients into the restarted
+// node. If the node has refused, the new active gets a topology without it.
 
 // isDeferred reports whether an action is a promotion that has to wait until [phases.admit] has
-// run. That is so if the copy has durable writes, and its topology only has a majority with the
-// help of restarted nodes.
+// tried to let clients into the restarted nodes. That is so if the copy to be promoted has durable
+// writes, and its new topology would have no majority without the replicas on those nodes.
 func (p *phases) isDeferred(d Decision, a Action) bool {
 	heir := p.answers[a.Node].Copies[d.VB]
 	if !p.defers || a.State != mcbp.VBucketActive || heir.State == mcbp.VBucketActive || heir.LastDurable() == 0 {

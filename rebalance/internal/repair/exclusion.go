@@ -69,8 +69,9 @@ func (p *phases) awaitsReplica(d Decision) bool {
 	return p.answers[active].Admits && p.broken[active] == nil && p.silent[active] == nil
 }
 
-// streamsToExcluded reports whether this round opens a stream to an excluded replica, which the
-// next round can then reinstate.
+// streamsToExcluded reports whether this round opens a stream to a replica that has been taken out
+// of its active's topology. Once that replica has its stream, another round can put it back into
+// the topology.
 func (p *phases) streamsToExcluded() bool {
 	return slices.ContainsFunc(p.decisions, func(d Decision) bool {
 		return slices.ContainsFunc(d.Streams, func(s vbmap.Stream) bool { return p.known.Gaps(d.VB, d.Chain)[s.Consumer].Excluded })

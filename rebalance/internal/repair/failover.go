@@ -21,8 +21,10 @@ import (
 // the vbuckets that could not be failed over, so their chains still name the failed-over nodes.
 type FailoverResult struct {
 	Result
-	// Promoted has the new active of each vbucket that has got one. Overruled and HalfBuilt repeat
-	// the entries of Promoted for which the field of the same name in [FailoverDecision] was set.
+	// Promoted maps each vbucket that has got a new active to that active's node. The other two maps
+	// are subsets of it. Overruled has the vbuckets in which no copy had the data of all others, and
+	// one was promoted anyway. HalfBuilt has those whose new active was still receiving its first
+	// snapshot, and may lack documents of any age.
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the vbuckets that have kept their active, and have only lost replicas.
 	Shortened int
@@ -30,8 +32,9 @@ type FailoverResult struct {
 	NotDurable int
 	// Lost are the vbuckets without any copy.
 	Lost []uint16
-	// InDoubt lists the promoted vbuckets whose new active isn't known to be good, according to the
-	// vbucket's finding.
+	// InDoubt lists the vbuckets whose new active may have wrong or unreadable documents. An earlier
+	// comparison has found that their copies differ or are unreadable, and the promoted copy isn't
+	// known to be a good one: see package findings.
 	InDoubt []uint16
 }
 
@@ -78,21 +81,23 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// The failover has stopped the workers of the failed-over nodes. A node is still in the map if
-	// some of its vbuckets were held, so start the workers of such nodes again. Otherwise these
-	// nodes wouldn't be polled until the janitor may run, and the status wouldn't show if one of
-	// them crashed.
+	// The failover has stopped the workers of the failed-over nodes. But if some of a node's vbuckets
+	// couldn't be failed over, that node is still in the map, so start its worker again. Without a
+	// worker, the node wouldn't be polled until the janitor is next allowed to run, and the status
+	// wouldn't show if the node crashed.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
 }
 
-// DryRun returns what [Repairer.Failover] would do now, but changes no copy and no chain. It
-// doesn't wait for survivors that are down or slow. It reports their vbuckets as held, although a
-// real failover might be able to do without them.
+// DryRun returns what [Repairer.Failover] would do now, but changes no copy and no chain.
 //
-// The function up reports whether a node is worth asking. The argument forecast means that no
-// failover is about to follow, so the poll must not be recorded in the tracker: see [run].forecast.
+// It doesn't wait for surviving nodes that are down or slow, and only asks the nodes for which the
+// function up returns true. It reports the vbuckets of the other survivors as held, although a real
+// failover might be able to do without those nodes.
+//
+// Set the argument forecast if no real failover is about to follow. The nodes' answers are then not
+// recorded in the bucket's tracker: see [run].forecast.
 func (r *Repairer) DryRun(
 	ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool,
 ) FailoverResult {
@@ -137,8 +142,8 @@ type failover struct {
 	// unreachable lists the failed-over nodes whose workers couldn't be stopped, because their
 	// agents didn't answer. Those workers may still be carrying out the commands of a move.
 	unreachable []string
-	// dropped is the time by which all those agents will have discarded their queued commands. They
-	// start no new takeover after that.
+	// dropped is the time by which the agents of all nodes in the field unreachable will have
+	// discarded their queued commands. Those agents start no new takeover after that.
 	dropped time.Time
 }
 
@@ -235,11 +240,12 @@ func (f *failover) replace(ctx context.Context) {
 // served by then, and a link that hangs must not make the failover slow or incomplete.
 const streamTimeout = time.Second
 
-// dismiss excludes the survivors that haven't answered, so that the failover needn't wait for them.
-// It only does so for vbuckets in which a copy that is in sync has every write that those survivors
+// dismiss lets the failover go ahead without surviving replicas that haven't answered the poll. It
+// ends their streams, and records in the tracker that they no longer count for durable writes. It
+// only records that for a vbucket if a copy that is in sync has every write that those replicas
 // have confirmed: see [insync.Tracker.Dismiss].
 //
-// It does nothing if a move may have been running, because the move could have sent those survivors
+// dismiss does nothing if a move may have been running. The move could have sent those replicas
 // more data than they have confirmed.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	if f.doc.Target != nil {
@@ -349,13 +355,14 @@ func (f *failover) addToResult(d FailoverDecision) {
 	}
 }
 
-// demote sets the former actives on the failed-over nodes to dead, if they are still in the active
-// state although the failover has replaced them. It runs after all streams from these nodes have
-// ended, and before other copies become active.
+// demote sets to dead those actives on the failed-over nodes that the failover has replaced. It
+// runs after all streams from these nodes have ended, and before other copies become active.
 //
 // It skips unresponsive nodes, and doesn't wait for slow ones. The janitor demotes their copies
-// later. If writes were blocked on a node, and its copies could not be demoted, the node stays
-// blocked.
+// later.
+//
+// If the demotion fails on a node on which the failover has blocked writes, that block is not
+// lifted at the end of the failover, because the node may still have the replaced actives.
 func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
@@ -409,7 +416,8 @@ func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *po
 		if len(f.run.result.Losses) == 0 || attempt == maxCheckPolls {
 			return p, nil
 		}
-		// A rebalance may have changed chains meanwhile, and deleted their old copies.
+		// Read the map again before the next poll. A rebalance may have changed some chains meanwhile,
+		// and deleted the copies that the old chains name.
 		if f.doc, err = f.Maps.Get(ctx, f.bucket); err != nil {
 			return nil, err
 		}

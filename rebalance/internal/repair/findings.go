@@ -19,11 +19,13 @@ func (r *run) readFindings(ctx context.Context) (err error) {
 }
 
 // updateFindings brings the bucket's findings up to date with a poll, and keeps the result in
-// r.found. It removes the copies that no longer exist, and adds the copies that have turned up. If
-// a copy is gone that may have been the only intact one, it records a possible loss.
+// r.found. A finding lists the copies of a vbucket that were found to differ or to be unreadable.
+// updateFindings removes the copies that no longer exist from each finding, and adds the copies
+// that have appeared since. If a copy is gone that may have been the only intact one, it records a
+// possible loss.
 //
-// It must be called before any copy is created. Otherwise a new copy would be mistaken for the
-// earlier copy on the same node.
+// It must be called before the run creates any copy. Otherwise a finding about a node's vanished
+// copy would be applied to the new copy on that node.
 func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
 	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
 		r.found = found

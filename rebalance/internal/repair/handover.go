@@ -20,18 +20,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// In a handover, a node that is about to stop moves its actives away, and is then failed over. That
-// takes working replicas out of their chains. If the node had simply stopped, its copies would have
-// stayed in their chains, and could have made up for a second fault, such as a crash of the new
-// active. Three rules make sure that a handover is no less safe:
+// In a handover, a node that is about to stop moves its actives away, and is then failed over. The
+// failover takes the node's copies out of their chains, although they are intact. That has a risk.
+// If the node had simply stopped, its copies would have stayed in their chains, and could have made
+// up for a second fault, such as a crash of the new active.
 //
-//   - Before the node leaves, the new actives persist everything that it has: see
-//     [failover.awaitDisks]. If the node has asked for permission to stop, it only gets it once all
-//     other copies have persisted those writes: see [Repairer.AwaitPersisted].
-//   - If the remaining copies of a vbucket vanish, the vbucket waits for the node's old copy: see
-//     [view.decideWithoutData].
-//   - If an active loses writes that the node still has, the node's return keeps that copy for an
-//     operator, instead of discarding it: see [poll.discardable].
+// Three rules make sure that a handover is no less safe than a simple stop:
+//
+//   - Before the node leaves, the new actives persist every write that the node has: see
+//     [failover.awaitDisks]. If the node has asked for permission to stop, it only gets that
+//     permission once all other copies have persisted those writes too: see
+//     [Repairer.AwaitPersisted].
+//   - If the remaining copies of a vbucket vanish, the vbucket isn't recreated empty, but waits for
+//     the node to return with its old copy: see [view.decideWithoutData].
+//   - If an active loses writes that the node's old copy still has, that copy isn't discarded when
+//     the node returns. It is kept for an operator: see [poll.discardable].
 
 // handedOver returns the nodes that have left the bucket in a handover, and whose return is not
 // complete.
@@ -43,8 +46,9 @@ func (r *run) handedOver() []string {
 }
 
 const (
-	// diskTimeout is the timeout of [failover.awaitDisks]. It is short, because durable writes may
-	// hang during that wait.
+	// diskTimeout is the timeout of [failover.awaitDisks]. It is short, because the leaving nodes
+	// have lost their streams by then, but are still in the topologies. Durable writes that need
+	// those nodes hang until the failover continues.
 	diskTimeout = 2 * time.Second
 	// diskStallTimeout ends a wait for disks if not a single vbucket has become ready for that
 	// long.
@@ -53,9 +57,12 @@ const (
 
 var errDisksStalled = errors.New("no progress for a minute")
 
-// awaitDisks waits until the actives have persisted their changes, in the vbuckets that have a copy
-// on a node that leaves in a handover. It must be called after the streams into the leaving nodes
-// have ended, so that those nodes can have nothing newer.
+// awaitDisks makes sure that a node that leaves in a handover has no write that isn't on an
+// active's disk. For each vbucket with a copy on such a node, it waits until the active has
+// persisted the changes that it has now.
+//
+// It must be called after the streams into the leaving nodes have ended, so that those nodes
+// receive no later changes.
 func (f *failover) awaitDisks(ctx context.Context) {
 	leaving := lists.Intersect(f.nodes, f.handedOver())
 	concerns := func(c vbmap.Chain) bool {
@@ -65,27 +72,29 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	defer cancel()
 	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
 	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil {
-		// The failover goes ahead all the same. When the node returns, its copies are compared with
-		// the actives in any case.
+		// Go ahead with the failover even though the wait has failed. If an active then loses writes,
+		// that is noticed when the leaving node returns, because its copies are always compared with
+		// the actives.
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
 }
 
 // AwaitInherited is called after the given nodes have handed their actives over, and before they
-// leave. It waits until the durable writes that the new actives have inherited no longer depend on
-// these nodes. That takes two things:
+// leave. The new actives have inherited durable writes from them. AwaitInherited waits until those
+// writes no longer depend on the leaving nodes, which takes two things:
 //
-//   - The writes are on the new active's disk. Otherwise a write that only had to be persisted by
-//     its active might be on no disk that stays.
-//   - The writes are committed, in the chains that have no majority without these nodes. An
-//     inherited write has no timeout, so its key would otherwise refuse reads and writes until the
+//   - The writes are on the new active's disk. One durability level only requires the active to
+//     persist a write, so such a write might otherwise be on no disk but the leaving node's.
+//   - The writes are committed, if the chain has no majority without the leaving nodes. An
+//     inherited write never times out, so its key would otherwise refuse reads and writes until the
 //     chain has a majority again.
 //
-// The nodes still replicate meanwhile, so clients don't notice the wait. AwaitInherited only
-// returns an error if the writes aren't on the new active's disk. A missing commit is no error,
-// because the commit may be waiting for the disk of a leaving node, and that disk may be the very
-// reason why the node is leaving. If one of the nodes is already known to fail to write,
-// AwaitInherited doesn't wait at all.
+// The leaving nodes still replicate meanwhile, so clients don't notice the wait.
+//
+// AwaitInherited only returns an error if the first condition isn't met. A missing commit is no
+// error, because the commit may be waiting for the disk of a leaving node, and that disk may be the
+// very reason why the node is leaving. If one of the nodes is already known to fail to write to its
+// disk, AwaitInherited doesn't wait at all.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return nil
@@ -104,8 +113,8 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 }
 
 // AwaitPersisted waits until the copies of a bucket have persisted all writes that were
-// acknowledged before the call. It doesn't wait for the copies on the node in the argument leaving.
-// That node must have no active.
+// acknowledged before the call. The argument leaving names a node that is about to stop, and whose
+// copies are not waited for. That node must not be the active of any vbucket.
 func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leaving string) error {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -150,8 +159,9 @@ func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
 	losesMajority := func(c vbmap.Chain) bool {
 		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, leaving...)), len(c)) && !slices.Contains(leaving, c.Active())
 	}
-	// Wait twice. A replica only confirms whole snapshots, and its last snapshot may end after the
-	// seqno that the first wait aims for.
+	// Wait twice. Each wait aims for the seqno that the active has when that wait begins. But a
+	// replica only confirms a durable write once it has the whole snapshot with that write, and that
+	// snapshot may end after the first wait's seqno. The second wait covers the rest of the snapshot.
 	for range 2 {
 		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, ofActive(canCommit)); err != nil {
 			return err
@@ -172,19 +182,24 @@ func (r *run) awaitDurableOnDisk(ctx context.Context, leaving []string) error {
 }
 
 // hasDurableOnDisk reports whether an active has persisted all its durable writes up to the seqno
-// high. The active's prepared seqno alone doesn't show where its durable writes end. That seqno
-// stops at a write that is waiting for the active's disk, even if the replicas have confirmed later
-// writes. So the seqno of the last completed write counts too.
+// in the argument high.
+//
+// The last durable write is taken to be at the higher of the active's prepared and completed
+// seqnos. The prepared seqno alone could be too low. It doesn't advance past a write that is
+// waiting for the active's disk, even if the replicas have confirmed later writes.
 func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool {
 	return active.Persisted >= min(high, max(active.HighPrepared, active.Completed))
 }
 
-// canCommit reports whether no durable write up to the seqno high is waiting for a disk. The active
-// must have persisted that seqno. In addition, it must either have completed all its durable writes
-// up to there, or all replicas must have persisted the seqno too.
+// canCommit reports whether no durable write up to the seqno in the argument high is still waiting
+// for a disk. The active must have persisted that seqno, and one of these must be true:
 //
-// The replicas' disks are accepted as an alternative because a backfill also raises the prepared
-// seqno. After a backfill, the active may therefore seem to have a pending durable write for ever.
+//   - The active has completed all its durable writes up to that seqno.
+//   - All replicas have persisted that seqno too.
+//
+// The first test alone could fail for ever. It compares the active's completed seqno with its
+// prepared seqno, but a backfill also raises the prepared seqno. So an active that was built by a
+// backfill may seem to have a pending durable write when it has none.
 func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
 	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
@@ -243,8 +258,9 @@ func (r *run) awaitCopies(
 	return nil, nil
 }
 
-// oldCopiesOn returns the nodes that may still have a copy from before their handover. There are
-// none if the bucket may be ephemeral, because its copies don't survive the node's stop.
+// oldCopiesOn returns the nodes that have left the bucket in a handover, and may still have the
+// copies that they had then. It returns nil if the bucket is or may be ephemeral, because the
+// copies of such a bucket are lost when their node stops.
 func (r *run) oldCopiesOn(ctx context.Context) []string {
 	nodes := r.handedOver()
 	if len(nodes) > 0 && r.MayBeEphemeral != nil && r.MayBeEphemeral(ctx, r.bucket) {
@@ -253,19 +269,22 @@ func (r *run) oldCopiesOn(ctx context.Context) []string {
 	return nodes
 }
 
-// recordFallback records a possible loss if a decision empties a chain in order to wait for the old
-// copies on the given nodes: see [view.decideWithoutData]. Those copies lack everything that was
-// written after the handover.
+// recordFallback records a possible loss if the decision d gives up a vbucket's chain, in order to
+// wait for an old copy: see [view.decideWithoutData]. The argument nodes lists the nodes that have
+// left in a handover, and may have such a copy. Their copies lack everything that was written after
+// the handover. The argument before is the vbucket's chain before the decision.
 func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
 	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
 		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)
 	}
 }
 
-// discardable returns a function that lists the nodes whose diverged copies of a vbucket may be
-// deleted. Normally these are the nodes in [Options].Discard. But if the vbucket has a possible
-// loss in its history, the nodes that return from a handover are spared, because their copies may
-// have the lost writes.
+// discardable returns a function that lists, for a vbucket, the nodes whose copies may be deleted
+// even if they have data that the active lacks. Normally these are the nodes in [Options].Discard.
+//
+// The exception is a vbucket for which the tracker has recorded a possible loss of writes. Nodes
+// that return from a handover are then left off the list, because their copies may still have the
+// lost writes.
 func (p *poll) discardable() func(vb uint16) []string {
 	spared, hasLoss := lists.Intersect(p.options.Discard, p.handedOver()), map[uint16]bool{}
 	if len(spared) > 0 {

@@ -78,7 +78,9 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]
-	// A new branch reveals a restart even if the incarnation has no ID.
+	// Normally a restart shows in the field Load, the ID that the bucket gets each time an engine
+	// loads it. That ID may be missing, so also check whether the active's failover log has got a new
+	// entry since the poll.
 	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID
 	if history.Load != own.Load || newBranch {
 		p.silent[key.Node] = engineconn.ErrRestarted

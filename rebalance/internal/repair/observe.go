@@ -83,8 +83,9 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			switch answer, answered := answers[node]; {
 			case answer.Admits:
 			case answered:
-				// The node has restarted. It may have served clients until long after the last
-				// poll.
+				// The node answers but doesn't admit clients, so it has restarted. It may have served
+				// clients until long after the last poll, so tell the tracker when it was last heard from
+				// before the restart.
 				t.LastHeard(node, r.Workers.Interrupted(node))
 			case !r.Workers.Heard(node):
 				t.LastHeard(node, r.Workers.LastHeard(node))
@@ -101,13 +102,17 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 	})
 }
 
-// correctLoaded corrects the seqnos that restarted actives had in their files, in answers from
-// agents before release 1.3. If a copy's first checkpoint has been displaced, those agents report
-// the seqno 0, so the copy would seem to share no history with its replicas. correctLoaded uses the
-// start of the copy's newest branch instead, as [engineconn.LoadedSeqnos] does in later agents.
+// correctLoaded works around a flaw in agents before release 1.3, and returns the corrected
+// answers.
 //
-// It fails if a node stops answering meanwhile. The tracker keeps these seqnos from the first
-// answer of an incarnation, so it must never get an uncorrected answer.
+// For each restarted active, an agent reports the seqno that the copy had in its file. It takes
+// that seqno from the copy's first checkpoint. If the engine has already replaced that checkpoint,
+// an old agent reports 0, so the copy would seem to share no history with its replicas.
+// correctLoaded uses the start of the copy's newest branch instead, as [engineconn.LoadedSeqnos]
+// does in later agents.
+//
+// It fails if a node stops answering meanwhile. An uncorrected answer must never reach the tracker,
+// because the tracker keeps the seqnos from a node's first answer after a restart.
 func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Copies) (map[string]workercmd.Copies, error) {
 	var unknown map[string][]uint16
 	if err := r.peek(ctx, r.doc, func(t *insync.Tracker) { unknown = t.LoadedUnknown(answers) }); err != nil || len(unknown) == 0 {
@@ -137,7 +142,9 @@ func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Co
 	return answers, nil
 }
 
-// ageOfFiles finds out how old the data files of restarted nodes are, for [insync.Poll].Newest.
+// ageOfFiles helps to detect restarted nodes that were given older data files. For each node that
+// the tracker suspects of that, it returns the time of the newest change in the node's files. The
+// result is the value for [insync.Poll].Newest.
 func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copies) (map[string]time.Time, error) {
 	var aged []string
 	var branches map[string]insync.Branch
@@ -169,13 +176,18 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
 // confirm polls the given nodes again after a run, so that the tracker sees what the run has
-// achieved. Until the tracker has seen that, the next failover may be refused. The argument changed
-// asks for at least one poll, even if the tracker isn't waiting for anything.
+// achieved. Until it has seen that, the next failover may be refused.
 //
-// The first polls follow each other without a delay. confirm only waits for a delayed poll if that
-// poll is likely to complete the proof that a copy is no longer a voter: see
+// The first polls follow each other without a delay, and are only made while the tracker is waiting
+// for something, such as a replica that is catching up. If the argument changed is set, at least
+// one poll is made in any case.
+//
+// The later polls have delays: see [confirmDelays]. They are only made if they are likely to prove
+// that durable writes no longer depend on a copy that has left the topology: see
 // [insync.Tracker.Proving]. Anything else that the tracker is waiting for is left to the janitor's
-// next run. A node that doesn't answer is not polled again.
+// next run.
+//
+// A node that doesn't answer is not polled again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change

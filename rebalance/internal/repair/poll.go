@@ -36,8 +36,9 @@ type poll struct {
 	// cloned lists the nodes whose answers have their own map of copies, which may be modified. The
 	// maps in the other answers are shared with the tracker, and must not be modified.
 	cloned []string
-	// lowerTTLs lists, by node, the vbuckets whose old copies have a lower maximum TTL than the
-	// bucket. [poll.readTTLs] sets it.
+	// lowerTTLs lists, by node, the vbuckets whose copy has a lower maximum TTL for some collection
+	// than the bucket's manifest has now. [poll.readTTLs] sets it, and only checks the copies that
+	// are about to resume a stream.
 	lowerTTLs map[string][]uint16
 }
 
@@ -128,9 +129,11 @@ func (p *poll) caseOf(vb uint16) Case {
 }
 
 // canReplaceActive reports whether a vbucket's active may have lost changes in a restart, and its
-// replicas are known to be the best copies left. The decision then needn't wait for servers outside
-// the chain, just as in a failover. Only a move could have made one of their copies active, and an
-// unfinished move leaves a fast-forward chain behind.
+// replicas are known to be the best copies left. The decision then needn't wait for an answer from
+// the servers outside the chain, just as in a failover.
+//
+// The result is false if the vbucket has a fast-forward chain. That chain means that a move may be
+// unfinished, and only a move could have made a copy outside the chain active.
 func (p *poll) canReplaceActive(c Case) bool {
 	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
@@ -143,9 +146,11 @@ func isUnanswered(err error) bool {
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
 }
 
-// Readmit returns the changes of chains that put the old copies on the joining nodes back to use,
-// as the function [Readmit] decides. It records these changes in the tracker, but the caller has to
-// store them in the map. The workers of the joining nodes must be running.
+// Readmit finds the old copies on the joining nodes that can be used again, and returns the chain
+// changes that add those copies to their vbuckets. The function [Readmit] decides on each vbucket.
+//
+// Readmit records these changes in the tracker, but the caller has to store them in the map. The
+// workers of the joining nodes must be running.
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -156,8 +161,9 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
-	// If an active does not answer, nothing is added to its chain. The next repair finds out
-	// whether that matters.
+	// Ignore the servers that don't answer. An old copy can't be compared with an active that hasn't
+	// answered, so it isn't added to that active's chain. The next repair finds out whether the
+	// missing answer matters.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
 	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {
@@ -191,8 +197,11 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 }
 
 // Differences describes how the copies and streams in the nodes' answers differ from the wanted
-// map, with one line for each difference. A copy that is in no chain only counts if its node is
-// listed in the argument leaving. On any other node, the next repair deletes such a copy.
+// map, with one line for each difference.
+//
+// The argument leaving lists the nodes that should have no copies left, so every copy on them is a
+// difference. On the other nodes, a copy that is in no chain is ignored, because the next repair
+// deletes it.
 func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {

@@ -15,23 +15,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that is failed over may still be alive. Cutting it off at once would lose its last plain
-// writes. Its durable writes would survive, because the new active commits them again. But the old
-// active's own commits would be at seqnos that no other node has, so its copy would for ever seem
-// to have writes that were lost.
+// A node that is failed over may still be alive. Cutting it off at once would have two bad effects:
+//
+//   - Its last plain writes would be lost.
+//   - Its copies would for ever seem to have writes that were lost. Its durable writes do survive,
+//     because the new active commits them again. But the old active has committed them too, at
+//     seqnos that no other node has received.
 //
 // So the failover first quiesces the node: it makes the node refuse writes, and gives its replicas
 // a moment to catch up. The node still serves deletes and touches meanwhile. These may be lost,
 // like the writes of a node that is cut off.
 
-// findSlow finds the failed-over nodes that are too slow to be quiesced, because they have missed
-// the last poll. Such a node might block writes, but fail to answer in time. The failover wouldn't
-// know of the block, and wouldn't lift it. If the failover then held some vbuckets, they would stay
-// on a node that refuses writes. Vbuckets are held when a survivor doesn't answer, so this risk
-// only exists if another server has missed the poll too.
+// findSlow sets f.slow to the failed-over nodes on which the failover shouldn't try to block
+// writes, because they haven't answered the last poll in time.
 //
-// findSlow must be called before the nodes' workers are stopped, because the nodes miss every poll
-// after that.
+// Such a node might block writes, but answer too late. The failover wouldn't know of the block, and
+// would never lift it. That does harm if some vbuckets can't be failed over, because they would
+// stay on a node that refuses writes. And that happens when a surviving server doesn't answer. So
+// findSlow only lists any nodes if a surviving server has missed the last poll too.
+//
+// findSlow must be called before the failed-over nodes' workers are stopped, because those nodes
+// miss every poll after that.
 func (f *failover) findSlow() {
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
@@ -63,9 +67,13 @@ func (f *failover) quiesce(ctx context.Context) {
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
-// admit lets clients write to the quiesced nodes again. These nodes can then serve the vbuckets
-// that have got no new active, and redirect clients for the others. admit publishes the new map
-// first, because a node gets no more maps once it has been removed from the bucket's servers.
+// admit lifts the block on writes that [failover.quiesce] has put on the failed-over nodes. These
+// nodes can then serve the vbuckets that couldn't be failed over, and redirect clients to the new
+// actives of the others.
+//
+// To redirect clients, they need the new map. So admit publishes that map first. It can't be left
+// to the end of the failover, because a node gets no more maps once it has been removed from the
+// bucket's servers.
 func (f *failover) admit(ctx context.Context) {
 	if len(f.blocked) == 0 {
 		return
@@ -81,14 +89,16 @@ func (f *failover) admit(ctx context.Context) {
 	}
 }
 
-// countUnreplicated measures how much a quiesced node has left to replicate. It counts the changes
-// in the node's actives that no replica has yet, and adds one for each vbucket with a durable write
-// that is still undecided. The argument actives has the node's own copies, and others has the
-// answers of the other servers.
+// countUnreplicated measures how much a node has left to replicate, after writes to it have been
+// blocked. It counts the changes in the node's actives that no replica has yet. It adds one for
+// each vbucket with a durable write that the active has neither committed nor aborted.
 //
-// Replicas that don't stream from the node will get nothing more, so they are ignored. The argument
-// persists says whether the node's disk works. If it doesn't, writes that wait for that disk are
-// ignored too.
+// The argument actives has the node's own copies, and the argument others has the answers of the
+// other servers. Replicas that don't stream from the node are ignored, because they will get
+// nothing more.
+//
+// The argument persists says whether the node can write to its disk. If it can't, durable writes
+// that wait for that disk aren't counted.
 func countUnreplicated(
 	chains vbmap.Map, node string, persists bool, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies,
 ) (count uint64) {
@@ -115,12 +125,14 @@ func countUnreplicated(
 	return count
 }
 
-// hasUndecidedWrites reports whether an active may still commit a durable write. The argument
-// persists is as in [countUnreplicated].
+// hasUndecidedWrites reports whether an active may have a durable write that it has neither
+// committed nor aborted. The argument persists says whether the active's node can write to its
+// disk.
 //
-// A write that has to be persisted doesn't show in the prepared seqno until it is on disk. So in a
-// vbucket that has had durable writes, any unpersisted change may be such a write. That doesn't
-// apply to an ephemeral bucket, whose persisted seqno is always 0.
+// Normally such a write shows as a prepared seqno above the completed seqno. But a write that has
+// to be persisted doesn't raise the prepared seqno until it is on disk. So if the vbucket has ever
+// had a durable write, and the disk works, any unpersisted change counts too. An ephemeral bucket
+// is exempt from that rule, and is recognised by its persisted seqno, which is always 0.
 func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||

@@ -16,8 +16,9 @@ import (
 // with the dead active, and their gaps would block its failover. So the producer of a stream that
 // has just been lost is queried once more.
 
-// recheckTimeout only needs to be long enough to detect a refused connection. A node that is merely
-// slow may be alive, so its earlier answer remains valid.
+// recheckTimeout is how long [run.recheck] waits for a producer. It only needs to be long enough to
+// detect a refused connection. A producer that doesn't answer in time may merely be slow, so its
+// answer to the poll remains valid.
 const recheckTimeout = time.Second
 
 // recheck queries the producers of newly lost streams again. If such a query fails, recheck removes
@@ -39,8 +40,10 @@ func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) 
 	return failed
 }
 
-// lostProducers returns the producers of newly lost streams: nodes that admit clients, but no
-// longer stream to a replica that has no known gap.
+// lostProducers returns the nodes that may have died just after they answered the poll. Such a node
+// has reported that it admits clients, but one of its replicas reports that its stream from that
+// node is down. Replicas that are already known to be out of sync are ignored, so that only newly
+// lost streams count.
 func (r *run) lostProducers(answers map[string]workercmd.Copies) (producers []string) {
 	for node, answer := range answers {
 		for vb, producer := range answer.Wanted {

@@ -27,8 +27,9 @@ type record struct {
 	uuid string
 	// tracker is nil until it has been read from the store.
 	tracker *insync.Tracker
-	// version counts the attempts to store the tracker's facts. If it changes during a poll, the
-	// poll's answers may be older than the facts.
+	// version counts the attempts to store the tracker's facts. [Repairer.Watch] compares it before
+	// and after a poll. If it has changed, another operation has updated the tracker meanwhile, and
+	// the poll's answers may be older than what the tracker knows.
 	version uint64
 	// matched is the last poll in which the copies and topologies matched the map. It saves
 	// comparing them again while the bucket is idle.
@@ -117,8 +118,9 @@ func (r *Repairer) Emptied(ctx context.Context, doc store.BucketDoc, node string
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Emptied(node) })
 }
 
-// Refused records that a node was found to refuse a bucket's clients at the given time: see
-// [insync.Tracker.Refused]. It does nothing if the bucket's tracker hasn't been loaded yet.
+// Refused records that a node was found not to admit clients to a bucket at the given time, so that
+// the status shows that before the next poll: see [insync.Tracker.Refused]. It does nothing if the
+// bucket's tracker hasn't been loaded yet.
 func (r *Repairer) Refused(bucket, node string, at time.Time) {
 	if found, ok := r.records.Load(bucket); ok {
 		record := found.(*record)
@@ -138,10 +140,12 @@ func (r *Repairer) StreamsInterrupted(node string) {
 	}
 }
 
-// Claim claims a bucket for an epoch in which another package sets topologies, as a rebalance does.
-// Those topologies may name any member of a chain, including a replica that a repair has excluded
-// from the topology. So Claim first records that all excluded replicas are voters again, which
-// means that they may confirm durable writes.
+// Claim claims a bucket for an epoch on behalf of another package that sets topologies itself, as a
+// rebalance does.
+//
+// A repair may have taken some replicas out of their topologies, and the tracker then assumes that
+// they confirm no durable writes. But the other package may put any member of a chain into a
+// topology. So Claim first records that all those replicas may confirm durable writes again.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)
 	if err != nil {
@@ -188,15 +192,19 @@ func (r *Repairer) AfterRestore(ctx context.Context, doc store.BucketDoc) error 
 	return r.track(ctx, doc, (*insync.Tracker).AfterRestore)
 }
 
-// Distrust drops the facts that may be false because a majority of the store's nodes is lost, and
-// records a possible loss: see [insync.Tracker.Distrust].
+// Distrust is for a cluster that has lost the nodes that held a majority of its store, so that the
+// remaining store may be out of date. It makes the bucket's tracker drop what it knows about which
+// replicas are in sync, and records a possible loss: see [insync.Tracker.Distrust].
 func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// RecordSources stores the purge seqnos of the old actives from which moves have built new copies:
-// see insync/purges.go. It must be called before the new chains are in the map. Otherwise the next
-// manager might use the new copies, but trust older purge seqnos.
+// RecordSources stores the purge seqnos of the actives from which the given moves have built new
+// copies. A new copy lacks the tombstones that its source had purged, but its own purge seqno
+// doesn't show that: see insync/purges.go.
+//
+// It must be called before the new chains are in the map. If the manager died in between, the next
+// manager might otherwise use the new copies while the stored purge seqnos are still too low.
 func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error {
 	record := r.record(bucket)
 	vbs, purged := r.readPurges(ctx, bucket, record.sourcesOf(changes))
@@ -223,14 +231,15 @@ func (r *record) sourcesOf(changes []store.ChainChange) map[string][]uint16 {
 	return sources
 }
 
-// Moved records in one write that moves have put their chains into the map.
+// Moved tells the bucket's tracker that the given moves have finished, and that their new chains
+// are in the map. It records all of them with one write to the store.
 func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error {
 	record := r.record(bucket)
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil {
-		// Nothing is recorded. At worst, old gaps remain, and a failover is refused until the
-		// janitor's next run.
+		// The tracker isn't loaded, so the moves aren't recorded. At worst, some copies still count as
+		// out of sync, and a failover is refused until the janitor's next run.
 		return nil
 	}
 	for _, change := range changes {
@@ -239,7 +248,8 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	return r.store(ctx, bucket, record)
 }
 
-// The following methods use the results of the last polls, and query no node.
+// The following methods answer from what the bucket's tracker has learnt in earlier polls. They
+// send no request to any node.
 
 // Safety returns the known state of the copies on the nodes that are up.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s insync.Safety, err error) {
@@ -274,7 +284,8 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
 		if err != nil {
-			// The operator hasn't been shown the losses, so they must stay in the history.
+			// The call fails, so the operator won't be shown the losses. Restore the tracker, so that it
+			// keeps reporting them.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}
@@ -283,8 +294,9 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 	return losses, err
 }
 
-// Sample returns a branch that a node's files of a bucket are known to have: see
-// [insync.Tracker.Sample].
+// Sample returns one failover log entry that is known to be in a node's files of a bucket. The
+// caller can look for that entry in an engine, to find out whether the engine has this node's data.
+// The entry's UUID is 0 if none is known: see [insync.Tracker.Sample].
 func (r *Repairer) Sample(ctx context.Context, doc store.BucketDoc, node string) (sample insync.Branch, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) { sample = t.Sample(node) })
 	return sample, err

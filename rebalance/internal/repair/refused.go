@@ -18,16 +18,19 @@ var errAdmissionRefused = errors.New("the engine couldn't write to its disk when
 	"the manager loads the bucket again once there is room")
 
 // isFinalRefusal reports whether err means that an engine will refuse to admit clients until it
-// loads the bucket again, which begins a new incarnation. It checks the error's message as well as
-// its status code. The same code might have another cause, and such an error wouldn't prove that
-// this incarnation has never served clients.
+// loads the bucket again. Such an error proves that the engine has served no clients since it
+// loaded the bucket.
+//
+// The status code alone wouldn't prove that, because the same code might have another cause. So
+// isFinalRefusal checks the error's message too.
 func isFinalRefusal(err error) bool {
 	e, ok := errors.AsType[*kv.StatusError](err)
 	return ok && e.Op == mcbp.OpEnableTraffic && e.Status == mcbp.StatusInternalError && strings.Contains(e.Message, "write failures")
 }
 
-// RefusedIncarnation identifies, for one bucket and node, the latest incarnation that has refused
-// to admit clients.
+// RefusedIncarnation says that a node's engine has refused to admit clients to a bucket. An
+// incarnation is one lifetime of the bucket in the engine, from when it is loaded until it is
+// unloaded. ID identifies the latest incarnation that has refused.
 type RefusedIncarnation struct{ Bucket, Node, ID string }
 
 // RefusedIncarnations returns the incarnations that have refused admission, on the nodes that

@@ -34,9 +34,13 @@ type reservation struct {
 	marked []string
 }
 
-// Reserve protects the reusable copies on the joining nodes until [reservations.EndReservations] is
-// called. Nodes that were reserved earlier stay reserved. If the argument target is not nil, only
-// the copies that this map names are protected, on any of those nodes.
+// Reserve keeps repairs from deleting the reusable old copies on the joining nodes, until
+// [reservations.EndReservations] is called. The nodes are added to those that earlier calls have
+// reserved.
+//
+// The argument target is the rebalance's target map, or nil if that isn't known yet. If it is set,
+// a copy is only kept if that map assigns its vbucket to its node. That also applies to the nodes
+// from earlier calls.
 func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map) {
 	r.change(bucket, func(reserved *reservation) {
 		reserved.nodes = lists.Union(reserved.nodes, joining)

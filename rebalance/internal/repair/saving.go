@@ -19,8 +19,9 @@ import (
 // file finds the range of seqnos to save in each copy, which is called its tail. Package diverged
 // does the saving.
 
-// appendTail appends the tail of the copy c to a list: the range of its changes that the given
-// active lacks. It appends nothing if none of those changes was visible to clients.
+// appendTail appends to tails the range of seqnos that has to be saved from the copy c: the changes
+// that c has, and that the given active lacks. It appends nothing if none of those changes was
+// visible to clients.
 func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.Tail {
 	tail := workercmd.Tail{VB: vb, UUID: c.UUID, From: forkSeqno(active, c), To: c.HighSeqno}
 	if c.Visible > 0 {
@@ -33,10 +34,15 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded saves the diverged changes of the copies that the given decisions would discard. If
-// it returns true, the decisions are outdated, and the caller must poll and decide again before it
-// changes anything. That happens if saving has changed the states of copies, or if a save has
-// failed, so that the unsaved copies must now be kept.
+// saveDiscarded is called before the given decisions are carried out. For each copy that they would
+// delete although it has data that the active lacks, it saves that data to files.
+//
+// If it returns true, the decisions are outdated, and the caller must poll and decide again before
+// it changes anything. That happens in two cases:
+//
+//   - Saving has changed the states of copies, because a dead copy has to be made a replica to be
+//     read.
+//   - A save has failed, so the copies that weren't saved must now be kept.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
@@ -53,8 +59,10 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 		case err != nil && agreed:
 			return false, err
 		case err != nil:
-			// The node's unadmitted copies can't be saved, so the next round holds their vbuckets.
-			// The run goes on, because the clients of the node's other vbuckets are waiting.
+			// The caller hasn't asked to discard this node's copies. They are restarted actives that have
+			// diverged, and their changes can't be saved, so the next round leaves their vbuckets
+			// unchanged. Don't fail the run, because the clients of the node's other vbuckets are
+			// waiting.
 			p.recordFailure(err)
 			p.unsaved, did = append(p.unsaved, node), true
 		}
@@ -124,8 +132,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
 		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
-			// There is nothing to save. Either the active has everything, or the vbucket has no
-			// chain, and the node's copy from before its handover is going to become the active.
+			// There is nothing to save, for one of two reasons. Either the active has all the data of the
+			// node's copy. Or the vbucket's chain is empty, and the copy that the node has kept since its
+			// handover is going to become the active.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

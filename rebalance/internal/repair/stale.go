@@ -43,8 +43,9 @@ func (r *Repairer) readPurges(ctx context.Context, bucket string, sources map[st
 	return vbs, seqnos
 }
 
-// readSources calls [Repairer.readPurges] for the actives whose replicas have caught up, according
-// to the given poll.
+// readSources reads the purge seqnos that the tracker needs before it evaluates the given poll.
+// These are the purge seqnos of the actives with a replica that has just caught up, according to
+// that poll: see [insync.Tracker.Sources]. The results are those of [Repairer.readPurges].
 func (r *Repairer) readSources(ctx context.Context, bucket string, in insync.Poll) (vbs []uint16, seqnos map[uint16]uint64) {
 	var sources map[string][]uint16
 	record := r.record(bucket)
@@ -63,10 +64,13 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 	}
 }
 
-// readTTLs finds the old copies that have a lower maximum TTL than the bucket's manifest, and keeps
-// them in p.lowerTTLs. It considers the copies that are in a chain, are reserved, or are on one of
-// the given joining nodes. Of those, it only checks the ones that would resume a stream: see
-// [poll.wouldResume]. A node that can't be asked counts as not having answered the poll.
+// readTTLs finds the copies that may have missed the raise of a maximum TTL, and keeps them in
+// p.lowerTTLs. Such a copy has a lower maximum TTL for some collection than the bucket's manifest.
+//
+// It only checks copies that are about to catch up by resuming a stream: see [poll.wouldResume].
+// They must also be in a chain, be reserved for a move, or be on one of the given joining nodes.
+//
+// A node that can't be asked is treated as if it hadn't answered the poll.
 func (p *poll) readTTLs(ctx context.Context, joining []string) {
 	if len(p.doc.Collections) == 0 {
 		return
@@ -102,7 +106,9 @@ func (p *poll) producerOf(vb uint16, node string) string {
 	return vbmap.Undefined
 }
 
-// wouldResume reports whether a copy is old, isn't empty, and has no stream yet.
+// wouldResume reports whether a node's copy would catch up from its existing data if it were given
+// a stream. That is so if the copy isn't empty, has no stream yet, and is either outside the chain
+// or not in sync.
 func (p *poll) wouldResume(vb uint16, node string) bool {
 	return p.answers[node].Copies[vb].HighSeqno > 0 && p.producerOf(vb, node) == vbmap.Undefined &&
 		isOld(node, p.doc.Map[vb], p.known.Gaps(vb, p.doc.Map[vb]))

@@ -52,8 +52,8 @@ func (o Options) Format(f fmt.State, _ rune) {
 
 // Client keeps the map of a bucket, and connections to its nodes. It is safe for concurrent use.
 type Client struct {
-	// opts is a pointer because it contains the password: package fmt prints a nested pointer as an
-	// address.
+	// opts contains the password. It is a pointer so that printing a Client doesn't reveal the
+	// password: for a pointer inside a struct, package fmt only prints the address.
 	opts *Options
 	// errTimeout is the error of an operation that has timed out.
 	errTimeout error
@@ -61,11 +61,13 @@ type Client struct {
 	// of package kv.
 	features []mcbp.Feature
 
-	// mu guards the fields below. It is never held while waiting for a node.
+	// mu guards the fields below. No goroutine holds mu while it waits for a node.
 	mu sync.Mutex
 	// newest is the map that routes new requests, and raw is its unparsed text. Both are nil until
-	// the first map arrives. Only a later version replaces it, unless the nodes agree that they
-	// have a different bucket; see [Client.resolveDispute].
+	// the first map arrives.
+	//
+	// Normally the map is only replaced by a later version. The exception is when the nodes agree
+	// that they now have a different bucket of the same name: see [Client.resolveDispute].
 	newest *Map
 	raw    []byte
 	// sessions has every session that was created, so that Close can close them. Each is either in
@@ -73,28 +75,34 @@ type Client struct {
 	sessions []*session
 	// shared has the session for reads from each node, by address.
 	shared map[string]*session
-	// nodes has the locks and lanes for writes to each node, by address. Entries are never removed.
+	// nodes holds the state of the writes to each node, by address: the locks on keys, and the
+	// connections for writes. Entries are never removed.
 	nodes map[string]*nodeWrites
-	// closed is set by Close. After that, no session is created, and no lock is kept for a call in
-	// doubt.
+	// closed is set by Close. After that, the client creates no more sessions. And a call that
+	// returns with unanswered writes releases the lock on its keys at once, instead of keeping it
+	// until the answers arrive.
 	closed bool
-	// crash is the panic that has ended the polling for maps, if there was one. All further
-	// operations fail with it.
+	// crash is set if the goroutine that polls for maps has panicked. All further operations then
+	// fail with this error.
 	crash error
-	// disputed means that a node in newest has sent the map of a different bucket, and that the
-	// other nodes have yet to be asked about it.
+	// disputed means that one of the nodes in the client's map has sent the map of a different bucket
+	// with the same name. [Client.resolveDispute] has yet to ask the other nodes which bucket they
+	// have.
 	disputed bool
-	// nextSurvey is the earliest time at which all nodes may be asked again to resolve a dispute.
+	// nextSurvey is the earliest time at which [Client.resolveDispute] may again ask all nodes which
+	// bucket they have.
 	nextSurvey time.Time
 
 	// fetching is a semaphore that lets one goroutine at a time fetch a map.
 	fetching chan struct{}
 	// closing is closed by Close. That ends the polling for maps, and all waits for locks.
 	closing chan struct{}
-	// polling has the goroutine that polls for maps. It starts when the first map arrives.
+	// polling runs the goroutine that fetches the map periodically. That goroutine is started when
+	// the first map arrives.
 	polling task.Group
-	// doubtWatchers has a goroutine for each call in doubt, which releases the call's lock in the
-	// end.
+	// doubtWatchers runs a goroutine for each call that has returned with unanswered writes. The
+	// goroutine releases the lock on the call's keys once the answers have arrived, or the connection
+	// has ended.
 	doubtWatchers task.Group
 }
 
@@ -210,7 +218,9 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
 			return err
 		}
-		// If the time ran out during this attempt, an earlier error says more about the cause.
+		// Remember the error for the final message. But if ctx has ended before the node answered this
+		// attempt, keep the error of an earlier attempt, which says more about the cause than a timeout
+		// does.
 		if last == nil || ctx.Err() == nil || status != nil {
 			last = err
 		}
@@ -253,9 +263,12 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	return err
 }
 
-// connect returns a session's connection, and logs in if necessary. Unless routed is nil, it also
-// calls [Client.checkBucket]. If only that check fails, both the connection and the error are
-// returned, and isSilent reports whether the check timed out.
+// connect returns a session's connection, and logs in if necessary.
+//
+// If the map in the argument routed isn't nil, connect also calls [Client.checkBucket] to verify
+// that the connection is bound to that map's bucket. If the check fails, connect returns the
+// connection together with the error, and the result isSilent reports whether the check has timed
+// out.
 func (c *Client) connect(ctx context.Context, session *session, routed *Map, addr string) (node *kv.Client, isSilent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -266,12 +279,16 @@ func (c *Client) connect(ctx context.Context, session *session, routed *Map, add
 	return node, ctx.Err() != nil, err
 }
 
-// checkBucket returns an error unless the connection is bound to the bucket that is described by
-// the map in the argument routed. A bucket may have been deleted, and created again with another
-// number of vbuckets. Requests that were routed by the old map would then put their keys into the
-// wrong vbuckets, and the node wouldn't object.
+// checkBucket returns an error unless the connection is bound to the right bucket. That is the
+// bucket described by the argument routed, the map from which the caller has chosen the node and
+// the vbuckets.
 //
-// The check asks the node for its map. A connection that has passed the check isn't asked again.
+// The check is needed because a bucket may have been deleted, and created again with another number
+// of vbuckets. Requests that were routed by the old map would then put their keys into the wrong
+// vbuckets, and the node wouldn't object.
+//
+// checkBucket asks the node for its map. Once a connection has passed the check, the node isn't
+// asked again on that connection.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
 	if known := session.checked.Load(); known != nil && known.conn == node && known.bucket == routed.identity() {
 		return nil

@@ -51,8 +51,9 @@ func (c timeoutContext) Err() error {
 	return err
 }
 
-// checkedConnection records which bucket a connection is bound to. The bucket can't change, because
-// deleting a bucket closes its connections.
+// checkedConnection records which bucket a connection is bound to. The record stays true for as
+// long as the connection is open: the bucket can't be replaced by another of the same name, because
+// the engine closes a bucket's connections when it deletes that bucket.
 type checkedConnection struct {
 	conn   *kv.Client
 	bucket identity

@@ -8,12 +8,15 @@ import (
 
 // This file works out which requests may wait inside an engine, and for which nodes.
 
-// groupOf returns the group of a call to vb. isForwarded means that the call goes to the node that
-// vb is moving to.
+// groupOf returns the [group] of a call to the vbucket vb. The argument isForwarded means that the
+// call doesn't go to the map's active, but to the node that a rebalance is moving vb to.
 //
-// A plain write is treated as a durable one if it may wait inside the engine. That is the case if
-// the bucket has a minimum durability. It is also the case if the write is forwarded, because the
-// new node holds requests back until its takeover is complete.
+// A plain write is grouped with the durable writes if it may have to wait inside the engine, as
+// they do. That happens in two cases:
+//
+//   - The bucket has a minimum durability, which makes every write durable.
+//   - The write goes to the node that vb is moving to. That node holds requests back until its
+//     takeover is complete.
 func (m *Map) groupOf(kind Kind, vb uint16, isForwarded bool) group {
 	if kind == PlainWrite && (isForwarded || m.hasMinimum()) {
 		kind = DurableWrite
@@ -40,7 +43,8 @@ func (m *Map) isDurable(request mcbp.Packet) bool {
 	for extras := request.FramingExtras; len(extras) > 0; {
 		info, rest, err := mcbp.NextFrameInfo(extras)
 		if err != nil || info.ID == mcbp.FrameInfoDurability {
-			// A malformed request doesn't wait, because the node refuses it.
+			// A request with malformed framing extras doesn't count as durable. The node refuses it, so
+			// it never waits for replicas.
 			return err == nil
 		}
 		extras = rest

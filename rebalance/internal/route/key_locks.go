@@ -26,18 +26,21 @@ type nodeWrites struct {
 // keyLock is the right to write some keys on one lane, or the request for that right. Several calls
 // to the same key may share a lock: they all use its lane, so the node executes them in order.
 type keyLock struct {
-	// call is the call that created the lock. Those that share it have the same key and kind.
+	// call is the call that created the lock. Any other calls that share the lock write the same key,
+	// and are of the same [Kind].
 	*call
 	// phase only moves forward.
 	phase phase
 	// lane is nil until the phase awaitingLane has ended. After that it never changes.
 	lane *lane
-	// calls counts the calls that hold the lock or wait for it. That includes calls that have
-	// returned while their writes are in doubt. When it drops to 0, the lock leaves its queues.
+	// calls counts the calls that hold the lock or wait for it. A call that has returned with
+	// unanswered writes still counts. When the count drops to 0, the lock is removed from the queues
+	// of its keys.
 	calls int
-	// callsInDoubt counts the lock's calls that have returned without an answer. While it is above
-	// 0, no other lock may pass this one in a queue, because an unanswered write could then
-	// overwrite a later write.
+	// callsInDoubt counts the lock's calls that have returned without an answer. The node may still
+	// execute their writes. So while the count is above 0, no other lock may get ahead of this one in
+	// a key's queue. Otherwise a later write could be executed first, and then be overwritten by the
+	// unanswered one.
 	callsInDoubt int
 	// granted is closed when the phase becomes writing.
 	granted chan struct{}
@@ -50,11 +53,13 @@ const (
 	// awaitingKeys means that another lock is ahead in the key's queue. A lock with several keys
 	// never waits in this phase: it is only created if all its keys are free.
 	awaitingKeys phase = iota
-	// awaitingLane means that the lock has reached the front of its queues, but has no lane yet.
+	// awaitingLane means that the lock has reached the front of the queue of each of its keys, and is
+	// waiting for a [lane] on which to send its writes.
 	awaitingLane
-	// overtaken means that the lock has its lane, but that plain writes passed it while it waited
-	// for that lane. It now waits for them to finish. Later plain writes queue behind it, so that
-	// it doesn't starve.
+	// overtaken means that the lock has got its [lane], but is no longer first in its key's queue.
+	// Plain writes went ahead of it while it was waiting for the lane, and it now waits for those
+	// writes to finish. In this phase, new plain writes queue behind the lock, so that it doesn't
+	// starve.
 	overtaken
 	// writing means that the lock is granted, and that its calls may send their requests.
 	writing
@@ -63,15 +68,17 @@ const (
 // isBusy reports whether any call holds key or waits for it.
 func (n *nodeWrites) isBusy(key string) bool { return len(n.keys[key]) > 0 }
 
-// isFirst reports whether no other lock is ahead of this one. Only a lock with one key can be
-// passed, so the others are always first.
+// isFirst reports whether a lock is at the front of the queues of its keys. A lock with several
+// keys always is: it starts at the front, and no other lock ever gets ahead of it.
 func (n *nodeWrites) isFirst(lock *keyLock) bool {
 	return len(lock.keys) != 1 || n.keys[lock.keys[0]][0] == lock
 }
 
-// enqueue returns the lock that w must wait for, which may be granted already. It returns nil if w
-// has several keys and one of them is busy. The caller then splits its batch, so that the free keys
-// don't wait for the busy one.
+// enqueue requests a lock on the keys of the call w, and returns the lock that w must wait for.
+// That is either a new lock, or an existing one that w shares. It may be granted already.
+//
+// enqueue returns nil if w has several keys, and another call holds or waits for one of them. The
+// caller then splits its batch, so that the writes to the free keys needn't wait for the busy key.
 func (n *nodeWrites) enqueue(w *call) *keyLock {
 	at := 0
 	if len(w.keys) == 1 {
@@ -94,9 +101,13 @@ func (n *nodeWrites) enqueue(w *call) *keyLock {
 	return lock
 }
 
-// placeIn returns the index at which w belongs in its key's queue. Normally that is the end of the
-// queue. If w may pass some locks, it goes ahead of the earliest of those locks. But it never goes
-// ahead of a granted lock that it may not pass.
+// placeIn returns the index at which the call w is to be inserted into the queue of locks for its
+// key. Normally that is the end of the queue.
+//
+// But w needn't wait for certain locks: see [call.mayPassLockWithoutLane] and
+// [call.mayPassCallback]. It goes ahead of the first such lock in the queue. The search runs from
+// the back, and stops at a granted lock that w does have to wait for, so w never gets ahead of such
+// a lock.
 func (w *call) placeIn(queue []*keyLock) int {
 	at := len(queue)
 	for i, lock := range slices.Backward(queue) {
@@ -110,32 +121,42 @@ func (w *call) placeIn(queue []*keyLock) int {
 	return at
 }
 
-// mayPassLockWithoutLane reports whether w may pass a lock that is still waiting for a lane. It may
-// if w is a plain write, and the lock is for another kind of write. A dead replica can keep the
-// lanes for those other kinds busy for a long time, and a plain write shouldn't wait for them,
-// because it needs no replica.
+// mayPassLockWithoutLane reports whether the call w may go ahead of a lock in its key's queue,
+// because that lock is still waiting for a [lane]. It may if w is a plain write, and the lock is
+// for a durable write or a callback.
+//
+// Each kind of write has its own lanes. If a replica is dead, the lanes for durable writes and
+// callbacks can stay busy for a long time. A plain write needs no replica, so it shouldn't be held
+// up by that.
 func (w *call) mayPassLockWithoutLane(lock *keyLock) bool {
 	return w.kind == PlainWrite && lock.kind != PlainWrite && lock.phase == awaitingLane
 }
 
-// mayPassCallback reports whether lock belongs to running callbacks that w need not wait for. None
-// of them has returned unanswered, so they all overlap with w, and the order doesn't matter for
-// correctness. w passes them in three cases:
+// mayPassCallback reports whether the call w may go ahead of a lock that is held by running
+// callbacks (see [Callback]).
+//
+// That is only safe if none of those callbacks has returned with unanswered writes. They then all
+// run concurrently with w, so the client promises no order between their writes and w. If it is
+// safe, w goes ahead in three cases:
 //
 //   - A callback has made the call w. If w waited, it could wait for its own caller for ever.
-//   - w is a single plain write. If the node refuses it because of a callback's durable write, it
-//     is simply retried.
-//   - The callbacks have stopped using their lane. One of them may be waiting for w, having made
-//     the call with another context, so that w doesn't look nested.
+//   - w is a single plain write. The node may refuse it while a callback's durable write to the key
+//     is pending, but w is then simply retried.
+//   - The callbacks haven't used their connection for a while. One of them may be waiting for w.
+//     The first case misses that if the callback has made the call with a context other than the
+//     one that it was given.
 func (w *call) mayPassCallback(lock *keyLock) bool {
 	isRunningCallback := lock.kind == Callback && lock.phase == writing && lock.callsInDoubt == 0
 	isSinglePlainWrite := w.kind == PlainWrite && !w.isBatch
 	return isRunningCallback && (w.isNested || isSinglePlainWrite || lock.lane.isUnused())
 }
 
-// lockToShare returns one of the locks ahead of w that w can join, or nil. It searches from the
-// back of the queue, and skips the locks that are still waiting for the key. The calls of those
-// locks haven't been sent, so it doesn't matter whether w is executed before or after them.
+// lockToShare returns an existing lock that the call w can share, or nil. The argument ahead lists
+// the locks that are ahead of w in its key's queue.
+//
+// The search runs from the back of the queue. It may skip a lock that w can't share, but only if
+// that lock is itself still waiting for the key. The calls of such a lock haven't been sent, so it
+// doesn't matter whether w is executed before or after them.
 func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 	for _, lock := range slices.Backward(ahead) {
 		if lock.canBeSharedBy(w, len(ahead) == 1) {
@@ -148,12 +169,13 @@ func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 	return nil
 }
 
-// canBeSharedBy reports whether w, a call with one key, may join the lock. A durable write shares
-// nothing, because nothing may be sent behind it.
+// canBeSharedBy reports whether w, a call with one key, may share the lock. Calls that share a lock
+// use the same connection. So a durable write never shares its lock, because no request may be sent
+// behind a durable write on its connection.
 //
-// The argument isAlone means that this is the only lock ahead of w. Once a lock has its lane, w may
-// only join it in that case. Otherwise a steady stream of joining calls could keep the lock from
-// ever being released to the locks that wait behind it.
+// The argument isAlone means that this is the only lock ahead of w in the key's queue. Once the
+// lock has its [lane], w may only share it if isAlone is set. Without that rule, a steady stream of
+// new calls could keep the lock in use for ever, and starve the locks that wait behind it.
 func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	isCompatible := lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1
 	if !isCompatible || lock.calls >= maxCalls {
@@ -165,8 +187,11 @@ func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	return isAlone && lock.lane.takesMore()
 }
 
-// overtake moves w forward if it may now pass a lock that it is waiting for, such as that of a
-// callback that has stopped using its lane. It returns the lock that w must wait for from now on.
+// overtake is called while the call w waits for the given lock. It moves w forward in its key's
+// queue if w no longer has to wait for one of the locks ahead. That happens, for example, when the
+// callback that holds such a lock stops using its connection: see [call.placeIn].
+//
+// It returns the lock that w must wait for from now on, which is the given lock if w hasn't moved.
 func (n *nodeWrites) overtake(w *call, lock *keyLock) *keyLock {
 	if lock.phase != awaitingKeys {
 		return lock
@@ -188,8 +213,9 @@ func (lock *keyLock) addCalls(count int) {
 	}
 }
 
-// advance is called for a lock that is first in its queues. If the lock was waiting for that, it
-// moves on to its next phase.
+// advance is called for a lock that is at the front of the queues of its keys. If the lock was
+// waiting for its keys, it now waits for a [lane]. If it already has a lane, and was only waiting
+// for the writes that had overtaken it, it is granted. In any other phase, nothing changes.
 func (n *nodeWrites) advance(lock *keyLock) {
 	switch lock.phase {
 	case awaitingKeys:
@@ -258,14 +284,16 @@ func (n *nodeWrites) release(lock *keyLock) {
 	}
 }
 
-// passOverLateWrites reorders a queue of waiting locks, if the durable write that they have waited
-// for has just finished. The argument waiting is the phase of the locks in that queue.
+// passOverLateWrites is called on a lock that is being released. If that lock was granted to a
+// durable write, it reorders a queue of waiting locks, so that the next write to be sent has enough
+// time to finish. Only locks in the phase given by the argument waiting are reordered. Their calls
+// haven't been sent, so their order may be changed.
 //
-// A waiting durable write is late if the time until its deadline is less than 1.25 times the
-// duration of the write that has just finished. A wider margin would fail writes that could still
-// succeed. If the queue begins with late writes, the first lock behind them goes to the front.
-// Otherwise, in a long queue, each write would be sent just before its deadline, and nearly all
-// would time out. None of these calls has been sent, so their order may be changed.
+// A waiting durable write counts as late if the time until its deadline is less than 1.25 times the
+// duration of the write that has just finished. If the queue begins with late writes, the first
+// lock behind them moves to the front. Without that, each write in a long queue would be sent just
+// before its deadline, and nearly all would time out. A factor above 1.25 would put off writes that
+// could still succeed, and so make them fail.
 func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
 	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return

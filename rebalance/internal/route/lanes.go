@@ -27,8 +27,9 @@ const (
 	// DurableWrite is a single request that may wait inside the engine, usually for replicas. It
 	// has its lane to itself.
 	DurableWrite
-	// Callback is a caller's function that gets the connection. It may send any requests, and may
-	// change the connection's features. Its result doesn't prove that they were all answered.
+	// Callback is a caller's function that gets the connection. The function may send any requests,
+	// and may change the connection's features. Even if it reports success, some of its requests may
+	// still be unanswered.
 	Callback
 	kinds
 )
@@ -38,10 +39,13 @@ const (
 var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
 
 const (
-	// maxCalls is the number of calls at which a lock or a lane accepts no further calls. A lane
-	// that is just below this limit may still be given a lock that has reached it, so a lane can
-	// have almost twice as many calls. Twice maxCalls therefore has to stay below the number of
-	// abandoned calls at which package kv closes a connection.
+	// maxCalls is the number of calls at which a lock or a lane is full, and accepts no further
+	// calls.
+	//
+	// A lane can still end up with almost twice as many: when it is just below the limit, it may be
+	// given a full lock. The callers of all those calls may give up waiting, and package kv closes a
+	// connection that has too many such abandoned calls. So twice maxCalls must stay below that limit
+	// of package kv.
 	maxCalls = 2000
 	// baseStallTimeout is how long a busy lane may go without an answer before it counts as
 	// stalled, so that new writes avoid it.
@@ -65,16 +69,22 @@ type group struct {
 // client's mutex guards its fields.
 type lane struct {
 	*session
-	// stallTimeout is how long the lane may be silent before plain writes move on to the next lane.
-	// It starts at baseStallTimeout, and doubles with each of the next five lanes. On a slow link
-	// all lanes look stalled, and more of them would only slow each other down.
+	// stallTimeout is how long the lane may be busy without an answer before new plain writes use the
+	// next lane of the pool instead.
+	//
+	// The first lane has baseStallTimeout, and each of the next five lanes has twice the timeout of
+	// the lane before it. That keeps the client from opening many lanes on a slow link, where they
+	// would all look stalled, and would only slow each other down.
 	stallTimeout time.Duration
-	// group is the group to which all the lane's current calls belong. It has no meaning while the
-	// lane is idle.
+	// The field group is the [group] of the calls that are using the lane. They all have the same
+	// group. The field has no meaning while the lane is idle.
 	group group
-	// calls is the sum of the calls of all locks that have this lane, including calls in doubt. The
-	// lane is idle if calls is 0, and busy otherwise. Ending a connection releases the keys that
-	// are in doubt on it, so a busy lane is never disconnected before doubtTimeout.
+	// calls is the number of calls in all locks that use this lane. It includes calls that have
+	// returned with unanswered writes. The lane is idle if the number is 0, and busy otherwise.
+	//
+	// The client never disconnects a busy lane before doubtTimeout has expired. Closing the
+	// connection would release the locks of the unanswered writes, although the node may still
+	// execute those writes.
 	calls int
 	// keysInDoubt is the total number of keys of the lane's calls that are in doubt.
 	keysInDoubt int
@@ -96,9 +106,12 @@ func (l *lane) addCalls(count int) {
 	l.calls += count
 }
 
-// isSilent reports whether the lane has been busy for period without getting any answer. Time that
-// is spent on logging in doesn't count, because another lane's login would be no faster. A lane
-// without a working connection is therefore only silent if it still has writes in doubt.
+// isSilent reports whether the lane has been busy for the given period without getting any answer
+// from the node.
+//
+// A lane that is still connecting or logging in doesn't count as silent, because a write would gain
+// nothing by moving to another lane, whose login would be no faster. The exception is a lane that
+// still has unanswered writes from its previous connection.
 func (l *lane) isSilent(period time.Duration) bool {
 	if time.Since(l.since) < period {
 		return false
@@ -109,8 +122,9 @@ func (l *lane) isSilent(period time.Duration) bool {
 	return l.keysInDoubt > 0
 }
 
-// isUnused reports whether the lane's callbacks have left the connection unused for a while: they
-// wait for no answer, and have had none recently.
+// isUnused reports whether the callbacks on this lane have stopped using its connection. That is so
+// if none of their requests is waiting for an answer, and no answer has arrived for
+// baseStallTimeout.
 func (l *lane) isUnused() bool {
 	checked := l.checked.Load()
 	return checked != nil && l.isSilent(baseStallTimeout) && checked.conn.WaitingSince().IsZero()
@@ -132,8 +146,8 @@ func (l *lane) takesMore() bool {
 	switch {
 	case l.group.kind == DurableWrite, l.calls >= maxCalls:
 		return false
-	// A callback's lane may be silent just because the callback is doing something else. It only
-	// counts as stalled if it also has writes in doubt.
+	// A lane for callbacks may get no answers simply because the callbacks are sending no requests.
+	// So its silence only counts as a stall if a call has also returned with unanswered writes.
 	case l.group.kind == Callback:
 		return l.keysInDoubt == 0 || !l.isSilent(baseStallTimeout)
 	}
@@ -149,11 +163,12 @@ func (l *lane) load() int {
 	return l.calls
 }
 
-// choose returns the lane for a call, or nil if the call has to wait for one.
+// choose returns the [lane] on which a call is to be sent, or nil if the call has to wait for one.
 //
-// A single plain write takes the first lane that is neither stalled nor full, so that one
-// connection is usually enough. Other calls prefer an idle lane. Otherwise they share the least
-// loaded lane of their group, if one takes more calls.
+// A single plain write takes the first lane that is idle or accepts another call (see
+// [lane.takesMore]), so that one connection is usually enough. Other calls prefer an idle lane. If
+// they can't have one, they share a lane with calls of the same [group]. Of those lanes that accept
+// another call, they take the one with the lowest [lane.load].
 func (n *nodeWrites) choose(w *call) *lane {
 	pool := n.lanes[w.kind]
 	if w.kind == PlainWrite && w.isBatch {
@@ -161,7 +176,8 @@ func (n *nodeWrites) choose(w *call) *lane {
 		pool = pool[1:]
 	}
 	var idle, shortest *lane
-	// spare is the number of idle lanes, minus the number that w's group is using.
+	// spare is the number of idle lanes, minus the number of busy lanes whose calls are in the same
+	// group as w.
 	spare := 0
 	for _, l := range pool {
 		switch {
@@ -175,19 +191,22 @@ func (n *nodeWrites) choose(w *call) *lane {
 			}
 		}
 	}
-	// A group only gets another lane while the number of idle lanes exceeds the number of lanes
-	// that the group is already using. So a group that waits for a dead replica leaves about half
-	// of the free lanes to other groups.
+	// A group of calls only gets an idle lane while there are more idle lanes than the group is
+	// already using. So if a group's writes hang, for example because their replica is dead, the
+	// group takes only about half of the available lanes, and leaves the rest to other groups.
 	if spare > 0 {
 		return idle
 	}
 	return shortest
 }
 
-// maybeLost reports whether the idle lane l should reconnect before it is used. That is the case if
-// a request on another lane is overdue, and l hasn't been used since that other lane became busy. A
-// firewall may have dropped both connections silently, and a needless login costs less than a write
-// whose outcome is unknown.
+// maybeLost reports whether the idle lane l should reconnect before it is used, because its
+// connection may be dead.
+//
+// The sign of that is another lane whose request has gone unanswered for suspiciously long. A
+// firewall may have silently dropped that lane's connection. It may then have dropped l's too,
+// unless l has been used since the other lane became busy. When in doubt it is better to reconnect,
+// because a needless login costs less than a write whose outcome is unknown.
 func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	if l.calls > 0 {
 		return false
@@ -198,12 +217,13 @@ func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	})
 }
 
-// usualWait returns how long a write of this kind may take on a healthy connection, judging by the
-// lanes that were used recently. A durable write waits for replicas and disks, and so may a
-// callback. A plain write waits for neither.
+// usualWait estimates how long a write of the given kind may take on a healthy connection. For a
+// plain write the result is 0, because it waits neither for replicas nor for disks. A durable write
+// does wait for them, and so may a callback. For these kinds, the result is the longest time for
+// which one of their lanes has recently been busy.
 //
-// A slow write is forgotten after a few times its own duration. Otherwise one stall would keep the
-// client from noticing lost connections for long afterwards.
+// A busy period only counts as recent for a few times its own length. Otherwise one long stall
+// would raise the estimate for good, and the client would be slow to notice lost connections.
 func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	if kind == PlainWrite {
 		return 0

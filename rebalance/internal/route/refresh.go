@@ -117,7 +117,8 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 		case c.fetching <- struct{}{}:
 			defer func() { <-c.fetching }()
 		case <-ctx.Done():
-			// The node wasn't asked, so this timeout says nothing about the connection.
+			// ctx has ended while another goroutine was fetching a map, so the node was never asked.
+			// Return nil, because an error would wrongly suggest that the connection has failed.
 			return nil
 		}
 		if c.hasNewer(old) {
@@ -133,9 +134,12 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	return c.hasNewer(old)
 }
 
-// adopt parses a map that the node at addr has sent. It makes that the client's map if it is newer,
-// and belongs to the client's bucket. If one of the client's nodes has sent the map of a different
-// bucket, adopt records a dispute.
+// adopt parses a map that the node at addr has sent. If the map belongs to the client's bucket, and
+// is newer than the client's current map, it replaces that map.
+//
+// A map of a different bucket with the same name is not adopted. But if its sender is a node in the
+// client's current map, adopt sets c.disputed, so that [Client.resolveDispute] asks the other nodes
+// which bucket they have.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	same, before := bytes.Equal(raw, c.raw), c.newest
@@ -210,13 +214,14 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 }
 
 // ask fetches the maps of the nodes at addrs concurrently, and returns one result for each node. It
-// adopts each map as soon as it arrives, so that a frozen node doesn't delay the map that replaces
-// that node.
+// passes each map to [Client.adopt] as soon as the map arrives. So if a node has frozen and was
+// failed over, the client can use the new map from another node without waiting for the frozen one.
 func (c *Client) ask(ctx context.Context, addrs []string) []mapAnswer {
 	return c.survey(ctx, fetchTimeout, addrs, c.adoptAnswer)
 }
 
-// adoptAnswer adopts the map in a, if there is one. Adopting can only fail if a.err is set already.
+// adoptAnswer passes the map in a node's answer to [Client.adopt], if the answer has one. It
+// ignores adopt's error, because adopt only fails for an answer whose field err is already set.
 func (c *Client) adoptAnswer(a mapAnswer) { _ = c.adopt(a.raw, a.addr) }
 
 // mapAnswer is the result of asking the node at addr for its map. Either err is set, or m is the

@@ -23,16 +23,21 @@ func IsBucketRefused(err error) bool {
 // password.
 func isPermanent(err error) bool { return errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err) }
 
-// askListedNodes is called when a seed has refused the bucket, which may only mean that the seed
-// has restarted. It gets the list of the cluster's nodes from that seed, and asks those nodes for
-// the map.
+// askListedNodes is called when a seed has refused access to the bucket. The user may lack the
+// permission, but the seed may also have restarted, and not admit clients yet. So askListedNodes
+// gets the list of the cluster's nodes from the seed, and asks those nodes for the map.
 //
-// It reports whether the refusal is final. That is the case if the seed refuses the list too, or if
-// the listed nodes are known to admit clients, and they all fail permanently.
+// It reports whether the seed's refusal is final, so that retrying is pointless. That is so in two
+// cases:
+//
+//   - The seed also refuses access to the list of nodes.
+//   - The list says that its nodes admit clients, and yet each of them fails with a permanent
+//     error.
 func (c *Client) askListedNodes(ctx context.Context, timeout time.Duration, seed string) (isFinal bool) {
 	list, err := c.nodeList(ctx, timeout, seed)
 	if err != nil {
-		// Other errors aren't final: a node that has just started has no list yet.
+		// Only a denial of access is final. Any other error may go away: for example, a node that has
+		// just started has no list of nodes yet.
 		return errors.Is(err, mcbp.StatusNoAccess)
 	}
 	addrs, _ := c.opts.addrs(&list, seed, nil)

@@ -31,8 +31,8 @@ type call struct {
 	addr   string
 	// keys are the keys that the call may write, and therefore has to lock.
 	keys []string
-	// isBatch means that the call is part of a [Client.Batch], so that a refused write isn't
-	// retried.
+	// isBatch means that the call is part of a [Client.Batch]. Unlike a single write, such a call
+	// isn't retried if the node refuses a write.
 	isBatch bool
 	// isNested means that a callback has made the call, with the context that it was given.
 	isNested bool
@@ -76,8 +76,9 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
-	// The write was answered, so it leaves nothing in doubt. A callback, however, may have
-	// abandoned a request without reporting it, so endCall has to check its connection.
+	// The write was answered, so endCall can release the lock at once, which a nil conn tells it to
+	// do. A callback, however, may have stopped waiting for a request without reporting an error. So
+	// for a callback, endCall gets the connection, and checks it for unanswered requests.
 	if w.kind != Callback {
 		conn = nil
 	}
@@ -96,9 +97,10 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		// Package kv must not close a lane's connection just because its socket is full. Closing it
-		// would release the locks on keys whose writes are still unanswered. Such a connection may
-		// only be closed once doubtTimeout has expired.
+		// Disable the timeout after which package kv closes a connection whose socket accepts no more
+		// data. Closing a lane's connection releases the locks on its keys, even if the node may still
+		// execute the writes to them. So a connection with unanswered writes may only be closed once
+		// doubtTimeout has expired.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
@@ -142,10 +144,13 @@ func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLoc
 	}
 }
 
-// endCall is called when a call returns. conn is the call's connection if some of its requests may
-// be unanswered, and nil otherwise. If conn does have unanswered requests, the call is in doubt,
-// and a goroutine keeps its lock until those requests are settled. Otherwise the lock is released
-// at once.
+// endCall is called when a call returns, and arranges for its lock to be released. The argument
+// conn is the call's connection if some of the call's requests may be unanswered, and nil
+// otherwise.
+//
+// Normally the lock is released at once. But if conn does have unanswered requests, the node may
+// still execute them. A goroutine then keeps the lock until they are answered, or the connection
+// ends.
 func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -153,8 +158,8 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 		n.release(lock)
 		return
 	}
-	// If this connection is broken, the idle connections may be broken too, and another write would
-	// fail on each of them.
+	// If this connection is broken or silent, the idle connections to the node may have the same
+	// fault. Close them now, or each of them would make one more write fail.
 	if conn.Err() != nil {
 		n.closeIdle(0, 0)
 	} else if lock.lane.isSilent(attemptTimeout) {
@@ -183,10 +188,13 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	})
 }
 
-// settle releases the lock of a call that was in doubt. The argument isSilent means that
-// doubtTimeout has expired, in which case settle closes the connection. The result givesUp reports
-// that settle has closed it. The result writes is the number of keys that had unanswered writes on
-// the lane until then.
+// settle releases the lock of a call that had returned with unanswered writes, once the wait for
+// the answers is over.
+//
+// The argument isSilent means that the wait has ended because the connection was silent for
+// doubtTimeout. settle then closes the connection if it is still open, and reports that in the
+// result givesUp. The result writes is the number of keys that had unanswered writes on the lane
+// when settle was called.
 func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -22,26 +22,33 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
 	Since time.Time `json:"since"`
-	// Next is the next vbucket of the pass, and Stepped is when the pass reached the previous one.
+	// A pass compares all vbuckets of the bucket in order. Next is the vbucket that the pass compares
+	// next, and Stepped is when it got to the vbucket before that one.
 	Next    int       `json:"next"`
 	Stepped time.Time `json:"stepped"`
-	// Urgent are the vbuckets that don't wait for the pass to reach them. WasUrgent means that the
-	// last vbucket was one of them.
+	// Urgent lists the vbuckets that are compared out of turn, without waiting for the regular pass
+	// over the bucket. WasUrgent means that the most recently compared vbucket came from this list.
 	Urgent    []uint16 `json:"urgent,omitempty"`
 	WasUrgent bool     `json:"was_urgent,omitempty"`
 	// Skipped lists the vbuckets that could not be compared. Problem is the most recent reason.
 	Skipped []uint16 `json:"skipped,omitempty"`
 	Problem string   `json:"problem,omitempty"`
-	// Ended is when a pass last reached its end. That time is copied to the field Completed once no
-	// vbuckets remain in Skipped.
+	// Ended is when the regular pass last reached the bucket's final vbucket. The pass only counts as
+	// complete once the vbuckets in Skipped have been compared too. Completed is then set to the time
+	// in Ended.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
-	// Differences repeats the findings for a manager of release 0.9.
+	// Differences duplicates the differences that package findings stores for the bucket. It is only
+	// there for managers of release 0.9, which read them from this record.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
-	// Limits and Servers are the bucket's maximum TTLs and servers when it was last observed. Away
-	// lists the former servers that may return with their old copies. Epoch is the bucket's epoch,
-	// and is only updated while the bucket has findings.
+	// Limits and Servers are the bucket's maximum TTLs and its servers, as [record.observe] last saw
+	// them. Away lists the nodes that have stopped being servers of the bucket, and may return with
+	// their old copies.
+	//
+	// Epoch is the last seen value of the bucket's epoch. A new epoch shows that copies may have been
+	// moved or rebuilt. The field is only updated while the bucket has findings, that is, copies that
+	// are known to differ or to be unreadable.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
@@ -65,20 +72,23 @@ type restPeriod struct {
 	interval time.Duration
 }
 
-// isOver reports whether the next comparison may begin, given the current interval.
+// isOver reports whether the pause is over, so that the next comparison may begin. The argument
+// interval is the currently configured time for one pass over a bucket. If that has been shortened
+// since the pause was calculated, the pause ends at once.
 func (r restPeriod) isOver(now time.Time, interval time.Duration) bool {
 	return interval < r.interval || !now.Before(r.until)
 }
 
-// mayRead reports whether a node is fit for a comparison. A node that reports failed disk reads
-// still counts as fit. Comparing a damaged copy causes such failures itself, so the comparison
-// would otherwise never reach its result.
+// mayRead reports whether a node is healthy enough for its copies to be compared. The only problem
+// that it tolerates is a failing disk. Reading a damaged copy makes the node report failed disk
+// reads, so without that exception the comparison would abort itself before it had a result.
 func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {
 	return state == cluster.NodeUp && (problem == "" || problem == cluster.NodeDiskFailing)
 }
 
-// observe updates the record from the facts. If a vbucket's copies are in doubt, it marks that
-// vbucket as urgent.
+// observe updates the record from the current facts about the bucket. If something has happened
+// that may have changed how a vbucket's copies compare, it adds that vbucket to r.Urgent, so that
+// it is compared out of turn.
 func (r *record) observe(f facts) {
 	if r.UUID != f.doc.UUID || r.Since.IsZero() {
 		*r = record{UUID: f.doc.UUID, Since: f.now, Stepped: f.now, Limits: f.limits}
@@ -123,11 +133,12 @@ func without(vbs []uint16, vb uint16) []uint16 {
 	return slices.DeleteFunc(vbs, func(other uint16) bool { return other == vb })
 }
 
-// take returns the vbucket to compare now, if one is due. gap is the time between two steps of the
-// pass.
+// take returns the vbucket to compare now, if one is due. It comes either from r.Urgent, or from
+// the regular pass, which compares all vbuckets in order. The argument gap is the time between two
+// vbuckets of that pass.
 //
-// With each step of the pass, one skipped vbucket is also retried. If a step is due while there are
-// urgent vbuckets, the two take turns, so that neither can hold up the other.
+// If both have a vbucket that is due, they take turns, so that neither can hold up the other. Each
+// time the pass advances, one vbucket from r.Skipped is made urgent, so that it is retried.
 func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now
 	waited := now.Sub(r.Stepped)
@@ -157,7 +168,7 @@ func isSkipped(d cluster.ReplicaDifference) bool {
 	return d.Documents == 0 && !isEmptySlot
 }
 
-// handleCompared records the result for a vbucket that was taken.
+// handleCompared records the result of comparing a vbucket that [record.take] has returned.
 func (r *record) handleCompared(vb uint16, result []cluster.ReplicaDifference) {
 	isComplete := true
 	for _, d := range result {

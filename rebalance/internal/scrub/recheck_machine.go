@@ -9,23 +9,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides when a vbucket with a finding is compared again. The cause of a finding may
-// pass: a file may become readable again, or clients may replace the documents that differ.
-// Findings block handovers and rebalances, so they are checked again even if the regular background
-// comparison is turned off.
+// This file decides when a vbucket with a finding is compared again. A finding is the record that
+// the vbucket's copies differ, or that one of them is unreadable. Its cause may go away: a file may
+// become readable again, or clients may replace the documents that differ. Findings block handovers
+// and rebalances, so they are checked again even if the regular background comparison is turned
+// off.
 //
-// A vbucket may need another comparison even after its finding has ended. A finding records little
-// about the copies that were built after it was made. So if the finding ends only because the
-// copies that it describes are gone, the remaining copies may still differ. So a copy that has
-// joined the chain meanwhile is always compared: see [findings.Finding].Recheck.
+// A vbucket may need another comparison even after its finding has ended. A finding can end merely
+// because the copies that it describes are gone. It says little about the copies that were built in
+// the meantime, and those may still differ. So a copy that has joined the chain while the finding
+// was open is always compared: see findings.Finding.Recheck.
 
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
-	// After a check that doesn't end its finding, all checks pause for pauseFactor times as long as
-	// that check took, up to maxPause. If the copy was unreadable, the pause is always maxPause.
-	// The reason is that the copy's engine counts the failed reads, and frequent failures would
-	// make the disk look broken, and could get the node failed over.
+	// If a vbucket's finding is still open after a check, no vbucket is checked for a while. That
+	// pause is pauseFactor times as long as the check took, but at most maxPause.
+	//
+	// If the vbucket has an unreadable copy, the pause is always maxPause. That copy's engine counts
+	// the failed reads. Frequent failures would make its disk look broken, which could get the node
+	// failed over.
 	pauseFactor = 4
 	maxPause    = 30 * time.Second
 )

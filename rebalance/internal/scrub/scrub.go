@@ -42,12 +42,14 @@ const Name = "scrubber"
 const (
 	// keyPrefix is followed by a bucket's name, in the store.
 	keyPrefix = findings.ScrubPrefix
-	// minPollInterval and maxPollInterval bound the time between two rounds.
+	// minPollInterval and maxPollInterval bound the time between two calls of [process.round].
 	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
-	// yieldInterval is how often a running comparison checks whether it has to make way.
+	// yieldInterval is how often a running comparison checks whether it has to be aborted, for
+	// example because a rebalance has started.
 	yieldInterval = 100 * time.Millisecond
-	// restFactor is the ratio of the pause after a comparison to that comparison's duration. It
-	// limits comparisons to 2 % of the time, unless a pass needs more to end within its interval.
+	// After a comparison, the scrubber pauses for restFactor times as long as the comparison took. So
+	// it spends at most 2 % of the time on comparisons. The pause is shortened if the scrubber would
+	// otherwise be too slow to compare a whole bucket within the configured interval.
 	restFactor = 49
 )
 
@@ -130,9 +132,12 @@ type process struct {
 	*Scrubber
 	rest     restPeriod
 	rechecks rechecks
-	// isFailing keeps a lasting failure from being logged in every round.
+	// isFailing means that the previous round has failed. Further failures aren't logged then, so
+	// that a lasting failure is only logged once.
 	isFailing bool
-	// examined is the ID of the last rebalance whose failed move was examined.
+	// examined is the ID of the last rebalance for which [process.examineFailedMove] has compared the
+	// copies of the vbucket that failed to move. It keeps that comparison from being repeated in
+	// every round.
 	examined string
 }
 
@@ -165,8 +170,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// round checks at most one finding again, and advances the passes. It returns the time until the
-// next round.
+// round does the scrubber's periodic work. It compares at most one vbucket of each bucket, to
+// continue the background pass over that bucket. It then compares at most one vbucket again whose
+// copies were found to differ or to be unreadable. It returns the time until the next round.
 func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() {
 		p.rechecks = rechecks{}
@@ -213,7 +219,9 @@ func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause
 	return min(shortest/2, maxPollInterval), err
 }
 
-// advance updates a bucket's record, and compares a vbucket if one is due.
+// advance updates a bucket's stored [record], and compares one of its vbuckets if one is due. The
+// argument gap is the time between two vbuckets of the regular pass. The argument isRested means
+// that the pause after the previous comparison is over. Until then, no vbucket is due.
 func (p *process) advance(ctx context.Context, bucket string, gap time.Duration, isRested bool) (compared bool, err error) {
 	f := facts{now: time.Now().UTC(), members: settings.NamesOf(p.Members.All()), idle: p.State() == cluster.Idle}
 	if f.doc, err = p.Buckets.Look(ctx, bucket); err != nil {
@@ -258,7 +266,9 @@ func (p *process) save(ctx context.Context, bucket string, r record) error {
 	return err
 }
 
-// compare compares the copies of a vbucket. It returns false if it had to make way for other work.
+// compare compares the copies of a vbucket. It aborts, and sets the result done to false, if
+// comparisons are turned off meanwhile, or if [Scrubber.obstacle] reports a reason not to compare,
+// such as a running rebalance.
 func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (result []cluster.ReplicaDifference, done bool) {
 	return p.compareUnless(ctx, vbucket{doc.Name, vb}, func() bool { return p.obstacle(doc) != "" || p.Interval() == 0 })
 }

@@ -204,9 +204,11 @@ func (a viaAgent) MayChange(ctx context.Context, user kv.Credentials, bucket str
 	return a.call(ctx, a.node, "may_change", bucket, login{user.User, user.Password}, nil)
 }
 
-// ListAt returns the list of nodes from the KV engine at an address, empty if it has none. The
-// request goes through the node's agent, because other nodes must be able to reach the address, not
-// just the manager.
+// ListAt asks the KV engine at addr for its list of the cluster's nodes. The list is empty if the
+// engine has none.
+//
+// It is the agent of the given node that connects to addr, rather than the manager. The other nodes
+// have to be able to reach that address, so it wouldn't be enough to know that the manager can.
 func ListAt(ctx context.Context, call Caller, node, addr string) (list []byte, err error) {
 	return list, call(ctx, node, "list_at", "", Question{Name: addr}, &list)
 }

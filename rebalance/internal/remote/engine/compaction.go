@@ -10,10 +10,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
 
-// compactionStall is how long a compaction may go without progress. The agent needs a timeout of
-// its own, because a manager can't cancel a change. The agent's timeout is shorter than the
-// manager's. If it weren't, the manager would start on the next file, and that file's progress
-// would keep the hanging request alive.
+// compactionStall is how long the agent lets a compaction run without progress. The agent needs a
+// timeout of its own, because a manager can't cancel a request that changes something.
+//
+// The timeout has to be shorter than the manager's. The agent measures progress by counters for the
+// whole bucket. If the manager gave up first, it would start to compact the next file. The counters
+// would then rise again, and the hanging request would not time out.
 const compactionStall = 29 * time.Minute
 
 // compaction returns the handler for [enginecmd.Compact], which calls run. A compaction may

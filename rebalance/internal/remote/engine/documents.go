@@ -39,8 +39,12 @@ type reader struct {
 // not requested in time.
 var errReader = errors.New("the agent has stopped reading the copy")
 
-// documents opens a copy and returns its first page, or a page of an open copy. The reader stays
-// open if the connection to the manager breaks, so that the manager can ask again.
+// documents returns one page of the documents of a copy. If q.Connection is 0, it opens a new
+// [reader] for the copy, and returns the first page. Otherwise it returns the page q.Page from the
+// reader with that ID.
+//
+// A reader stays open if the connection to the manager breaks, so that the manager can ask for the
+// same page again.
 func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any, error) {
 	if q.Connection == 0 {
 		r, err := e.read(ctx, Copy{Bucket: bucket, VB: q.VB, End: q.Seqno, Values: q.Values, OnlyKeys: q.OnlyKeys})
@@ -82,7 +86,8 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 	return r.last, nil
 }
 
-// read opens a copy. The reader outlives the request.
+// read opens a reader for the documents of a copy. ctx only limits the opening. The reader stays
+// open after ctx has ended, so that later requests can read further pages.
 func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 	life, end := context.WithCancel(e.life)
 	stop := context.AfterFunc(ctx, end)

@@ -32,7 +32,8 @@ type Handler struct {
 	// connection closes, because the manager may send the same request again, and must then get the
 	// same answer. If Changes is false, the context also ends when the connection closes.
 	Changes bool
-	// Do returns the answer, which is sent as JSON. Errors keep their types.
+	// Do executes the request, and returns the answer, which is sent as JSON. An error is encoded in
+	// such a way that the manager gets an error of the same type.
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
 	// With returns the handler for a request with an attachment. It is nil if the
 	// request takes none.
@@ -43,11 +44,11 @@ type Handler struct {
 type Options struct {
 	// Node is the name of the agent's node.
 	Node string
-	// Endpoint returns how the agent currently reaches the engine.
+	// Endpoint returns the current settings for connecting to the agent's own engine.
 	Endpoint func() kv.Endpoint
 	// LocalTLS is as in cluster.AgentConfig.
 	LocalTLS string
-	// At returns how the agent reaches an engine at another address.
+	// At returns the settings with which the agent connects to an engine at the given address.
 	At func(addr string) kv.Endpoint
 	// Certificate means that the engine may authenticate the agent by its client certificate.
 	Certificate bool
@@ -62,8 +63,9 @@ type Options struct {
 	Log    *slog.Logger
 	Meter  *hoststat.Meter
 	Stops  *handover.Relay
-	// ReportedStopping is signalled, without blocking, each time an answer to a manager reports
-	// that the engine is shutting down.
+	// ReportedStopping gets a signal each time the agent tells a manager, in the answer to a health
+	// check, that the engine is shutting down. The signal is dropped if the channel isn't ready for
+	// it.
 	ReportedStopping chan<- struct{}
 }
 
@@ -132,7 +134,9 @@ func (e *Engine) begin(ctx context.Context) (within context.Context, done func()
 // set no timeout.
 const maxTimeout = time.Hour
 
-// Do executes a command and returns its answer. An older map never replaces a newer one.
+// Do calls the function do with a pooled connection to the engine, and returns that function's
+// answer. If the function publishes a map, it uses a lock that all requests share, so an older map
+// never replaces a newer one.
 func (e *Engine) Do(
 	ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
 ) (answer any, err error) {

@@ -26,7 +26,8 @@ import (
 type healthChecker struct {
 	life    context.Context // the parent of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
-	// timeout is the timeout of the first request.
+	// timeout is how long the engine may take to answer the first request on a new connection, which
+	// asks for its version.
 	timeout time.Duration
 	log     *slog.Logger
 
@@ -364,8 +365,9 @@ func (h *remoteHealth) awaitLoss(ctx context.Context) {
 	}
 }
 
-// longPoll is how long a request waits at the agent for the end of a connection before it is
-// repeated.
+// longPoll is the timeout of a request that waits at the agent until a connection to the engine
+// ends. If the connection is still open after that time, the agent says so, and the manager asks
+// again.
 const longPoll = 5 * time.Minute
 
 func (h *remoteHealth) Noop(ctx context.Context) error {

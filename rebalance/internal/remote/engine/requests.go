@@ -48,7 +48,8 @@ func (e *Engine) publish(config []byte) Handler {
 // only some of the fields.
 type Question struct {
 	LimitMS int64 `json:"limit_ms,omitempty"`
-	// Connection is the ID of a connection or reader from an earlier answer.
+	// Connection is an ID that the agent has returned in an earlier answer. It identifies a
+	// connection to the engine or, in a request for documents, an open [reader].
 	Connection uint64   `json:"connection,omitempty"`
 	Buckets    []string `json:"buckets,omitempty"`
 	// Name is the address of an engine.

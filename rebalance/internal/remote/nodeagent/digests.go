@@ -14,7 +14,8 @@ import (
 
 // This file avoids encoding and sending a value that the manager already has.
 
-// minDigested is the minimum size of values that get a digest. Packed copies always have one.
+// minDigested is the size in bytes from which the value in an answer gets a digest. The answer to a
+// query for copies always gets one if it is in the form of [wire.Pack], however small it is.
 const minDigested = 4 << 10
 
 func digest(value []byte) string {

@@ -183,8 +183,11 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	}
 }
 
-// beginNext starts the request that was pipelined with r, which has succeeded. If that fails, the
-// manager gets the error when it sends the pipelined request on its own.
+// beginNext is called when the request r has succeeded. It starts the follow-up command that the
+// manager has sent in advance in r.Next, if there is one.
+//
+// It ignores any error in starting the follow-up. The manager later sends that command as a request
+// of its own, and gets the error then.
 func (s *server) beginNext(r *wire.Request) {
 	if r.Next == nil || r.ID == "" {
 		return
@@ -198,7 +201,9 @@ func (s *server) beginNext(r *wire.Request) {
 	}
 }
 
-// nextTimeout is how long an answer waits for the next request's answer, to save a round trip.
+// nextTimeout is how long the agent holds back the answer to a request while the request's
+// follow-up command, [wire.Request].Next, is running. If the follow-up finishes in time, both
+// answers are sent together, which saves a round trip.
 const nextTimeout = 50 * time.Millisecond
 
 // withNext appends the answer to the pipelined request, if that request was started and completes
@@ -269,8 +274,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	// Start the work under the lock, so that the start can't race with the end of the session. The
-	// work then comes first, both in this server and in the bucket worker's mailbox.
+	// Start the work while holding s.mu, so that the session can't end between the checks above and
+	// the start. If the session ends later, the work is certain to have been started before that, and
+	// a bucket worker finds the command in its mailbox ahead of the message about the session's end.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Start(func() error {
 		stack.Grow()
@@ -288,8 +294,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	return one, nil
 }
 
-// end sets the answer of an order. If the order was dropped, it is refused as if it had arrived
-// after the end of the session.
+// end stores the answer of an order. The argument dropped means that the order was cancelled
+// because its session has ended. Its answer is then the refusal that it would have got if it had
+// arrived after the end of the session.
 func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
 	if dropped {
 		s.mu.Lock()

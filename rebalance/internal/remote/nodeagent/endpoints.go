@@ -53,18 +53,23 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	return n.endpoint(node, addr), true
 }
 
-// loadGuard keeps an agent that has no manager from connecting to an engine that it doesn't know.
-// The agent's node may have been moved to another engine and agent, and the engine address that
-// this agent uses may now lead to the new engine. An agent that has a manager needs no such guard,
-// because managers only move a node once the old agent's session has expired.
+// loadGuard keeps an agent that has no manager from connecting to an engine that has restarted, or
+// been replaced, since the agent last had a manager.
+//
+// The danger is that a manager has moved the node to a new engine with a new agent, and that the
+// engine address which this old agent uses now leads to the new engine. The old agent would then
+// interfere with the new agent's replications.
+//
+// An agent that has a manager needs no such guard, because managers only move a node once the old
+// agent's session has expired.
 type loadGuard struct {
 	nodes     *nodes
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// The field known is the incarnation of the bucket that the agent last connected to while it
-	// had a manager. The field unknown means that the agent has since found a different
-	// incarnation.
+	// The engine gives a bucket a new ID each time it loads the bucket. The field known is the ID
+	// that the agent saw when it last connected to its own engine while it had a manager. The field
+	// unknown means that the agent's latest connection to that engine has found a different ID.
 	known   string
 	unknown bool
 }
@@ -85,8 +90,8 @@ func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 			}
 			g.unknown = load != g.known
 		}
-		// This also refuses connections to producers, because a producer would drop the new agent's
-		// connection in favour of ours.
+		// Refuse connections to the other nodes too, and not just those to our own engine. If a new
+		// agent has replaced this one, a producer would drop that agent's connection in favour of ours.
 		if g.unknown && !led {
 			return errUnknownLoad
 		}

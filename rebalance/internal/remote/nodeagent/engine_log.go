@@ -69,9 +69,12 @@ func fileTail(path string, size int64) ([]byte, error) {
 // have several lines.
 var entryStart = regexp.MustCompile(`(?m)^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d`)
 
-// withoutUserData hides what the engine has put between <ud> and </ud>. Keys may contain those tags
-// too, so it hides everything from the first tag of an entry to the last. It drops the text before
-// the first entry, whose opening tag may have been cut off.
+// withoutUserData hides the user data in a part of the engine's log. The engine marks such data
+// with the tags <ud> and </ud>. A document's key may itself contain those tags, so in each log
+// entry, everything from the first tag to the last is hidden.
+//
+// The text may begin in the middle of an entry, after an opening tag. So everything before the
+// start of the first whole entry is dropped.
 func withoutUserData(text []byte) (clean []byte) {
 	opening, closing := []byte("<ud>"), []byte("</ud>")
 	starts := append(entryStart.FindAllIndex(text, -1), []int{len(text)})

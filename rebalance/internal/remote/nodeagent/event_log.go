@@ -26,7 +26,8 @@ type eventLog struct {
 	unflushed int
 }
 
-// maxEventBytes is how many bytes are kept. A manager that has missed more gets a [wire.Gap].
+// maxEventBytes is the total size of the latest events that an [eventLog] keeps. A manager that
+// asks for events that have already been dropped gets a [wire.Gap].
 const maxEventBytes = 4 << 20
 
 // eventsAtOnce is the maximum number of lines that a reader gets at a time.

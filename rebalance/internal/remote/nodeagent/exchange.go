@@ -18,9 +18,9 @@ const (
 	// maxOrder is the maximum size of an order in an exchange, where other orders have to wait
 	// behind it.
 	maxOrder = 64 << 10
-	// ordersAtOnce is the maximum number of unanswered orders in an exchange. No further orders are
-	// read at that limit, so that together they use no more memory than maxBodies allows for other
-	// requests.
+	// ordersAtOnce is the maximum number of unanswered orders in an exchange. At that limit, the
+	// agent reads no further orders until one is answered. So the orders of an exchange take at most
+	// maxBodies bytes, which is the same limit as for the requests outside exchanges.
 	ordersAtOnce = maxBodies / maxOrder
 	// linger is how long an answer waits to be batched with other answers.
 	linger = 5 * time.Millisecond
@@ -69,9 +69,11 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	_ = orders.Wait() // the manager repeats orders without an answer
 }
 
-// outbox collects the answers of an exchange, so that they are sent in one write. Moves that are
-// answered together also send their next orders together. The zero value is an outbox that always
-// stays empty.
+// outbox collects the answers to the orders of an exchange, so that several of them are sent in one
+// write. That also batches the traffic in the other direction: if the manager's moves get their
+// answers together, they send their next orders together.
+//
+// The zero value is an outbox that always stays empty.
 type outbox struct {
 	answers chan []byte
 	// due is signalled when the answers should be sent.
@@ -95,7 +97,9 @@ func (o *outbox) expect() {
 	o.open++
 }
 
-// add queues an answer. It is due at once if it is urgent, or if no other answer is expected.
+// add queues the answer to an order. The queued answers are sent at once if this one is urgent, or
+// if no other order is waiting for its answer. Otherwise they wait for further answers, for at most
+// [linger].
 func (o *outbox) add(ctx context.Context, answer []byte, urgent bool) {
 	select {
 	case o.answers <- answer:

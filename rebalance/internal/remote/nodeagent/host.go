@@ -101,7 +101,8 @@ type Host struct {
 	http     *http.Server
 	serving  task.Group
 	metrics  []prometheus.Collector
-	// stopping and unregister guard the steps that a second Close skips.
+	// stopping makes sure that only the first call of Close waits for [Host.reportStopping].
+	// unregister makes sure that only the first call unregisters the metrics.
 	stopping, unregister sync.Once
 }
 
@@ -330,7 +331,8 @@ func (s *serverProcess) closeAtExit(c *actors.Context) {
 		s.close()
 		return nil
 	})
-	// If the process is already dead, c.Go may not have started the function above.
+	// If the process was already dead, c.Go may not have started the goroutine above, and nothing
+	// would close the server. So close it here.
 	if !c.Self().Alive() {
 		s.close()
 	}
@@ -424,21 +426,23 @@ func (s *serverProcess) logNoManager() {
 		"silence", status.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
 }
 
-// stoppingTimeout is how long the agent waits for a manager to learn that the engine was shut down.
-// If the leading manager is on the same machine, and so stops too, this leaves time for a standby
-// to take over.
+// stoppingTimeout is how long [Host.reportStopping] waits for a manager to learn that the engine
+// was shut down. The leading manager may run on the same machine, and be stopping too. So the
+// timeout is long enough for a standby manager to become the leader.
 const stoppingTimeout = 10 * time.Second
 
-// reportStopping waits until a manager knows that the engine was shut down, because otherwise a
-// reboot would look like a crash, and the node would be failed over early. It does nothing unless
-// the engine was shut down.
+// reportStopping is called before the agent exits. If the engine is shutting down or has done so,
+// it waits until a manager has learnt that from a health check. Otherwise the manager would mistake
+// a reboot of the machine for a crash, and would fail the node over sooner.
 func (h *Host) reportStopping(ctx context.Context) {
 	if !hoststat.New(h.EngineFolder).Stopping() || h.Status().Cluster == "" { //nolint:contextcheck // Status has its own timeout
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, stoppingTimeout)
 	defer cancel()
-	// Wait for two answers. The first may get lost, but a manager that asks again has received it.
+	// Wait until two health checks have been told that the engine is stopping. The first answer may
+	// get lost on its way, but a manager that sends a second check has received the answer to the
+	// first.
 	for range 2 {
 		select {
 		case <-h.reportedStopping:

@@ -69,7 +69,8 @@ func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, erro
 	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil
 }
 
-// users passes the accounts of applications on to the engine, in order.
+// users passes the user accounts of applications on to the engine. It applies one request at a
+// time, and refuses a request that is older than the last one from the same sender.
 type users struct {
 	apply func(ctx context.Context, passwords, privileges []byte) error
 	// lock guards the other fields, which identify the newest request.

@@ -15,13 +15,16 @@ type leader struct {
 	Cluster string    `json:"cluster,omitempty"`
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
-	// Left is a space-separated list of the abbreviated UUIDs of the clusters from which the node
-	// was taken over. It has to be a list, because a single recovery changes the cluster's UUID
-	// once for each bucket. Agents before 0.7 drop this field.
+	// Left lists the clusters that the node used to belong to before another cluster took it over.
+	// The entries are abbreviated UUIDs, separated by spaces.
+	//
+	// One entry wouldn't be enough, because a single recovery changes the cluster's UUID once for
+	// each bucket, and each new UUID counts as another cluster. Agents before 0.7 drop this field.
 	Left string `json:"left,omitempty"`
 }
 
-// maxLeft keeps leader.Left small enough for the state file.
+// maxLeft is the maximum number of cluster UUIDs in [leader].Left. It keeps that list small enough
+// for the state file, whose size is fixed.
 const maxLeft = 64
 
 func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
@@ -87,7 +90,9 @@ func (l *leadership) recognise(r *wire.Request) error {
 	return nil
 }
 
-// admit returns an error if a request may not start now. The time only matters for changes.
+// admit returns an error if a request may not start. The argument changes means that the request
+// changes something. Only such a request needs a session that is still valid at the time now. For
+// other requests, that time is ignored.
 func (l *leadership) admit(r *wire.Request, changes bool, now time.Time) error {
 	if err := l.recognise(r); err != nil {
 		return err

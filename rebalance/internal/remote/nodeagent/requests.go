@@ -90,10 +90,12 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 	}
 }
 
-// begin opens a session. If the same manager already has a session, that manager's requests
-// continue, but the new session expires no later than the old one would have. The reason is that
-// this answer may get lost, and the manager would then still compute the expiry from the last
-// heartbeat that was answered.
+// begin opens a session for the manager in the argument next.
+//
+// If that manager still has a session, its running requests continue, and the new session expires
+// no later than the old one would have. That limit is needed because the answer to the manager's
+// hello request may get lost. The manager would then not know of the new session, and would still
+// rely on the expiry time from its last answered heartbeat.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,9 +178,9 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// The node's confirmed seqnos can only be read once. So don't let the call be
-			// cancelled: the seqnos must end up in the stored answer, which a repeated request
-			// gets.
+			// Stop returns the seqnos up to which the node has confirmed durable writes, and a second
+			// call wouldn't return them again. So don't let this call be cancelled. Its result must end
+			// up in the stored answer, which the manager gets if it repeats the request.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),
@@ -271,8 +273,9 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 	if err := s.file.save(leader{}); err != nil {
 		return nil, err
 	}
-	// If the removal can't be recorded, the only harm is that a later handover waits until it times
-	// out.
+	// Record that the node has left, so that a handover before its next stop succeeds at once. If
+	// that can't be recorded, the only harm is that the handover waits for a manager's answer until
+	// it times out.
 	if err := s.Stops.SetRemoved(true); err != nil {
 		s.Log.Warn("removal_not_recorded", "err", err)
 	}

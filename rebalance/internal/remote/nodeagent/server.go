@@ -46,7 +46,9 @@ type serverOptions struct {
 	// server can have it open.
 	State  string
 	Errors *errdata.Codecs
-	// Stops is told when the node joins or leaves a cluster. It may be nil.
+	// Stops relays the node's requests for a handover before it stops. The server tells it when the
+	// node joins or leaves a cluster, because a node without a cluster has nothing to hand over. It
+	// may be nil.
 	Stops *handover.Relay
 
 	// Events and SupervisorEvents are forwarded to the manager.
@@ -78,7 +80,8 @@ type server struct {
 	running task.Group
 	// changing is held while the leader is being changed, which may have to wait for the disk.
 	changing chan struct{}
-	// refused is the last refusal of a manager. It is guarded by changing.
+	// refused records which manager was last refused a session, and why, so that a repeated refusal
+	// is only logged once. It is guarded by the field changing.
 	refused refusal
 	// unrecorded is the error returned for all changes while the current leader is not recorded on
 	// disk. Changes are refused because, if the agent restarted in that state, it would obey the
@@ -91,7 +94,8 @@ type server struct {
 	// sessionCtx ends with the leader's session, or when another manager takes over.
 	sessionCtx context.Context
 	endSession context.CancelCauseFunc
-	// directory is the revision of the leader's last directory.
+	// directory is the revision of the last [wire.Directory], the list of the nodes' addresses, that
+	// the current leader has sent.
 	directory uint64
 	timer     actors.Stopper
 	closed    bool
@@ -213,8 +217,11 @@ func (s *server) tick() {
 	s.schedule(now)
 }
 
-// schedule sets the timer for the next tick, if one is needed. Timers stop while the machine is
-// suspended, so the delay is always short. s.mu must be held.
+// schedule sets the timer for the next call of [server.tick], if there is a session or a stored
+// answer that can expire. s.mu must be held.
+//
+// The delay is at most a second, even if nothing expires that soon. Timers stop while the machine
+// is suspended, so a longer timer would fire long after the expiry.
 func (s *server) schedule(now time.Time) {
 	if s.timer != nil || s.closed || (s.leadership.session == "" && len(s.orders.answered) == 0) {
 		return
@@ -244,8 +251,9 @@ func (s *server) dropRequests(reason error) {
 	s.Workers.Suspend()
 }
 
-// bootClock keeps running while the machine is suspended. Otherwise a session would outlive its
-// manager's lease.
+// bootClock is a clock that keeps running while the machine is suspended. With a clock that stops,
+// the agent would still accept a session after waking up, although the manager's lease on the store
+// may have expired meanwhile.
 type bootClock struct{ actors.RealClock }
 
 func (bootClock) Now() time.Time { return timing.BootTime() }

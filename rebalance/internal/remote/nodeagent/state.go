@@ -27,12 +27,14 @@ import (
 type stateFile struct {
 	path string
 	mu   sync.Mutex
-	// file holds the lock. It is nil if nothing is stored.
+	// file is the open state file, on which the agent holds a file lock to keep other agents out. It
+	// is nil if the state is only kept in memory.
 	file *os.File
 	slot slot
 }
 
-// slot is the content of the file's newer slot.
+// slot is the content of one of the two slots of a [stateFile]. Only the newer of the two is kept
+// in memory.
 type slot struct {
 	// Format is the version of the file. Write grows by one with each write.
 	Format int    `json:"format"`
@@ -97,8 +99,9 @@ func openState(path, node string) (*stateFile, error) {
 }
 
 func (s *stateFile) open() error {
-	// If the file system has no locks, carry on without one. A second agent for this node then
-	// isn't refused, and only shows when engines close the first agent's connections.
+	// Lock the file, so that a second agent for this node can't start. If the file system has no
+	// locks, carry on without one. A second agent is then only noticed when engines close the first
+	// agent's connections in favour of the second's.
 	if err := filelock.Try(s.file, ErrStateInUse); err != nil && !errors.Is(err, filelock.ErrNoLocks) {
 		return err
 	}

@@ -18,8 +18,8 @@ type question struct {
 	engine.Question
 	State    mcbp.VBucketState `json:"state,omitempty"`
 	Topology [][]string        `json:"topology,omitempty"`
-	// Config is either a bucket's configuration, or its map, whose epoch and revision are given in
-	// the same question.
+	// Config is the bucket's configuration in a request that creates the bucket. In a request that
+	// publishes a map, it is that map, and Epoch and Revision are the map's version.
 	Config   []byte         `json:"config,omitempty"`
 	Epoch    int64          `json:"epoch,omitempty"`
 	Revision int64          `json:"revision,omitempty"`

@@ -37,8 +37,8 @@ func EncodeRecord(bucket string, status dcp.Status, flights [][]dcp.FlightEvent,
 	return r
 }
 
-// Decode is the reverse of [EncodeRecord]. It always returns as many flights as links, even if the
-// agent has sent more or fewer.
+// Decode is the reverse of [EncodeRecord]. The result flights always has exactly one entry for each
+// entry of status.Links, even if the agent has sent more or fewer flight recorders.
 func (r *Record) Decode(errs *errdata.Codecs) (status dcp.Status, flights [][]dcp.FlightEvent, err error) {
 	status, flights = r.Status, make([][]dcp.FlightEvent, len(r.Status.Links))
 	copy(flights, r.Flights)

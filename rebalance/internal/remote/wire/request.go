@@ -15,8 +15,9 @@ import (
 type Request struct {
 	// Cluster is the cluster's UUID.
 	Cluster string `json:"cluster,omitempty"`
-	// Term is the sender's term. Manager is a random ID for each start of a manager, which tells
-	// apart managers that run on two copies of a store, and so have the same term.
+	// Term is the sender's term as leader. Manager is a random ID that a manager chooses each time it
+	// starts. The term alone doesn't identify the sender, because two managers that run on separate
+	// copies of a store can have the same term.
 	Term    Term   `json:"term,omitzero"`
 	Manager string `json:"manager,omitempty"`
 	// Session is from [Welcome]. Instance is the agent process that the request was first sent to.
@@ -49,9 +50,11 @@ type Request struct {
 // never occurs in JSON.
 const AttachmentMark = 0
 
-// Detachable is implemented by arguments with a large payload that the agent only forwards. An
-// agent with [AttachmentsFeature] receives the payload as an attachment, so that neither end has to
-// encode or parse it.
+// Detachable is implemented by request arguments that contain a large payload, which the agent only
+// forwards to its engine. Detach separates that payload from the rest of the arguments.
+//
+// If the agent has [AttachmentsFeature], the manager sends the payload as raw bytes after the
+// request's JSON. So the manager needn't encode the payload, and the agent needn't parse it.
 type Detachable interface {
 	Detach() (rest any, attachment []byte)
 }
@@ -93,8 +96,8 @@ type Answer struct {
 
 // Term is a manager's term as leader. Later terms are higher.
 type Term struct {
-	// Generation grows when a store is restored or copied, Revision with each start of a manager on
-	// the store.
+	// Generation is increased when the store is restored or copied. Revision is increased each time a
+	// manager starts on that store.
 	Generation uint64 `json:"generation,omitempty"`
 	Revision   uint64 `json:"revision,omitempty"`
 }
@@ -137,7 +140,9 @@ const AttachmentsFeature = "attachments"
 // MaxValueFeature means that an agent obeys [Request].MaxValue.
 const MaxValueFeature = "max_value"
 
-// EphemeralFeature means that an agent reports the copies of an ephemeral bucket as persisted.
+// EphemeralFeature means that an agent supports ephemeral buckets. It reports their copies as fully
+// persisted, although they have no disk. An older agent would mistake them for copies whose disk
+// has stalled.
 const EphemeralFeature = "ephemeral"
 
 // Features are the requests and capabilities that were added after the first release with agents.
@@ -194,9 +199,10 @@ type Hello struct {
 	Protocols []int    `json:"protocols"`
 	Features  []string `json:"features,omitempty"`
 	LeaseMS   int64    `json:"lease_ms"`
-	// Former lists the UUIDs of the clusters from which the sender's cluster has taken over the
-	// node. An agent that belongs to one of them joins the sender's cluster, and ignores the terms
-	// of its old cluster.
+	// Former lists the UUIDs of the clusters that the node belonged to before the sender's cluster
+	// took it over. Normally an agent refuses a manager of another cluster. But if the agent's
+	// cluster is in this list, the agent joins the sender's cluster, even if the sender's [Term] is
+	// lower than that of the agent's previous leader.
 	Former []string `json:"former,omitempty"`
 }
 
@@ -220,9 +226,12 @@ type Welcome struct {
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }
 
-// InstanceID returns the ID under which an agent process is registered in its program's Proto.Actor
-// system. A manager that finds this ID in its own system knows that the agent's events are already
-// on the EventStream.
+// InstanceID returns the ID under which an agent process registers itself in its program's
+// Proto.Actor system.
+//
+// A manager and an agent can run in one program, and share that system. The manager looks up this
+// ID to detect that. The agent has then put its events on the system's EventStream itself, so the
+// manager must not put them there again.
 func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
 
 // Beat is the heartbeat that renews a session. The session expires LeaseMS after the last heartbeat
@@ -268,7 +277,8 @@ type DirectoryNode struct {
 type Start struct {
 	// Connections is the number of connections per replication.
 	Connections int `json:"connections"`
-	// State, Query, Grace and Replication are the manager's limits.
+	// State, Query, Grace and Replication are the timeouts that the manager is configured with: see
+	// the fields of the same names in [workercmd.Limits].
 	State       time.Duration `json:"state"`
 	Query       time.Duration `json:"query"`
 	Grace       time.Duration `json:"grace"`
