@@ -124,7 +124,7 @@ func (p *phases) setStates(ctx context.Context) {
 		}
 	}
 	for _, d := range p.decisions {
-		if p.mayStream(d) {
+		if p.mustSkip(d) {
 			continue
 		}
 		for _, action := range d.Actions {
@@ -333,13 +333,12 @@ func (p *phases) involvesBroken(d Decision) bool {
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })
 }
 
-// mayStream reports whether a decision has to be skipped, because an earlier phase has failed on
+// mustSkip reports whether a decision has to be skipped, because an earlier phase has failed on
 // some node. That is so in two cases:
 //
-//   - The failed node may still have a stream of the vbucket, which should have been closed. This
-//     case gives the method its name.
+//   - The failed node may still have a stream of the vbucket, which should have been closed.
 //   - The failed node is in the decision's chain, or has one of its actions.
-func (p *phases) mayStream(d Decision) bool {
+func (p *phases) mustSkip(d Decision) bool {
 	for node := range p.broken {
 		_, up := p.answers[node].Streams[d.VB]
 		_, wanted := p.answers[node].Wanted[d.VB]
@@ -366,7 +365,7 @@ func (p *phases) admit(ctx context.Context) {
 		for node, undecided := range refusing {
 			switch {
 			case p.answers[node].Copies[d.VB].State != mcbp.VBucketActive:
-			case d.Hold != nil, p.mayStream(d):
+			case d.Hold != nil, p.mustSkip(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
 				// The decision isn't final, and the next round may still demote this active. So don't let

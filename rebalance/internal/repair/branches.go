@@ -44,7 +44,7 @@ func (p *phases) mayBranch(d Decision) bool {
 		return false
 	}
 	active := answer.Copies[d.VB]
-	needsRepair := d.Hold != nil || d.Again || len(d.Actions) > 0 || p.mayStream(d)
+	needsRepair := d.Hold != nil || d.Again || len(d.Actions) > 0 || p.mustSkip(d)
 	return !needsRepair && len(d.Chain) > 1 && min(active.Complete, active.Persisted) == active.HighSeqno
 }
 

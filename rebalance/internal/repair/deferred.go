@@ -38,7 +38,7 @@ func (p *phases) promoteDeferred(ctx context.Context) {
 	deferred.retained = p.retained
 	deferred.broken = p.broken
 	for _, d := range p.decisions {
-		if i := slices.IndexFunc(d.Actions, func(a Action) bool { return p.isDeferred(d, a) }); i >= 0 && !p.mayStream(d) {
+		if i := slices.IndexFunc(d.Actions, func(a Action) bool { return p.isDeferred(d, a) }); i >= 0 && !p.mustSkip(d) {
 			promotion := d.Actions[i]
 			promotion.Topology = [][]string{insync.WithoutRefusing(promotion.Topology[0], p.refused)}
 			d.Actions = []Action{promotion}

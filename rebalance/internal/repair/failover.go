@@ -367,7 +367,7 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
 		for _, d := range p.decisions {
-			if !f.doc.Map[d.VB].Contains(node) && !p.mayStream(d) {
+			if !f.doc.Map[d.VB].Contains(node) && !p.mustSkip(d) {
 				lost = append(lost, d.VB)
 			}
 		}
