@@ -198,10 +198,12 @@ func (a *adapter) Stop(to *actor.PID) {
 	}
 }
 
-// halted wakes a process up, so that it notices the halting bit.
+// halted is a message without an effect of its own. It wakes an idle process, so that the process
+// notices the halting bit in its state, which says that it has received Proto.Actor's Stop.
 type halted struct{}
 
-// halt ends a process without handling the messages in its mailbox.
+// halt carries out Proto.Actor's Stop: it ends the process without handling the messages in its
+// mailbox.
 func (p *PID) halt() error {
 	p.state.And(^halting)
 	if p.foreign != nil {
@@ -230,7 +232,8 @@ func (a alias) current() actor.Process {
 			return d
 		}
 	}
-	// PIDs keep a pointer to this alias, even if a later system has registered the name.
+	// Proto.Actor's PIDs cache a pointer to this alias, and keep using it even after a later system
+	// has registered the same name. Forward to that system's entry in the registry.
 	if successor, found := a.actors.ProcessRegistry.GetLocal(a.sys.prefix + a.name); found && successor != actor.Process(a) {
 		return successor
 	}

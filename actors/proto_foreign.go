@@ -59,21 +59,26 @@ type actorProcess struct {
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
 	mailbox *actorMailbox
-	// unsupported is the error with which the mailbox aborted the spawn, if it did.
+	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is not
+	// supported.
 	unsupported error
-	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus
-	// one until Init returns. While it is 0, senders go straight to the actor's mailbox, which may
-	// block, drop or reorder.
+	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process to be
+	// forwarded to the actor. It is one higher until Init returns.
+	//
+	// While backlog is 0, there is no earlier message to overtake, so senders bypass the process and
+	// post directly to the actor's mailbox. That mailbox may block them, or drop or reorder messages.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.
 	started, stopped   chan struct{}
 	starting, stopping sync.Once
-	// failure is the actor's first panic. stopReason is the reason of the first request to stop it.
+	// failure is the actor's first panic. stopReason is the reason that was given with the first
+	// request to stop the actor.
 	failure, stopReason atomic.Pointer[error]
 	failedToStart       atomic.Bool
-	// calls has a receiver for each call that waits for a response, keyed by the call's node in the
-	// watcher list.
+	// calls maps each call that awaits the actor's response to the [receiver] at which the response
+	// will arrive. A call is identified by its element in the process's list of watchers, a
+	// *node[watcher].
 	calls sync.Map
 }
 
@@ -116,8 +121,9 @@ func (ap *actorProcess) Init(c *Context) error {
 	return ap.reason()
 }
 
-// spawn starts the actor with its own props, except that its mailbox is observed, and that the
-// persistence plugin gets the name of the process.
+// spawn starts the actor with the props that the user supplied, changed in two ways. The mailbox is
+// wrapped in an [actorMailbox], which observes the actor. And the persistence plugin is given the
+// name of the process as the key of the journal.
 func (ap *actorProcess) spawn() (err error) {
 	props, err := ap.addPersistenceHooks(ap.props)
 	if err != nil {
@@ -162,8 +168,8 @@ func propsSpawner() (spawn actor.SpawnFunc) {
 	return spawn
 }
 
-// await waits until the actor has stopped. If the process dies first, await stops the actor, and
-// the process counts as lingering until the actor has stopped.
+// await waits until the actor has stopped. If the process dies first, await tells the actor to stop
+// and keeps waiting. Meanwhile [System.Lingering] counts it as work that has outlived its process.
 func (ap *actorProcess) await(life context.Context) any {
 	select {
 	case <-ap.stopped:
@@ -189,8 +195,8 @@ func (ap *actorProcess) hasStarted() bool {
 	}
 }
 
-// fail records a crash, and stops the actor. After a panic, the stack still has the frames that
-// panicked.
+// fail records a crash, and stops the actor. After a panic, fail runs while the frames that
+// panicked are still on the stack, so the [PanicError] can record them.
 func (ap *actorProcess) fail(failure *actor.Failure) {
 	reason := ErrGoexit
 	if failure.Reason != ErrGoexit {
@@ -281,7 +287,8 @@ func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
 		ap.calls.Delete(call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
-			// if the actor is gone, the caller gets its exit reason instead
+			// If the actor is gone, don't answer: the call will fail with the actor's exit reason, which
+			// says more than ErrDeadLetter.
 			if _, alive := ap.actors.ProcessRegistry.GetLocal(ap.pid.Id); alive {
 				from.Fail(actor.ErrDeadLetter)
 			}
@@ -307,7 +314,8 @@ func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
 	return nil
 }
 
-// forget closes the receiver of a call whose caller no longer waits.
+// forget cleans up after a call whose caller no longer waits: it closes the temporary address at
+// which the actor's response would have arrived.
 func (ap *actorProcess) forget(call *node[watcher]) {
 	if r, ok := ap.calls.LoadAndDelete(call); ok {
 		r.(*receiver).close()

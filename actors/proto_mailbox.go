@@ -2,10 +2,13 @@ package actors
 
 import "github.com/asynkron/protoactor-go/actor"
 
-// A supervised actor is observed from outside, between its mailbox and its context. Middleware or a
-// context decorator would change what the actor and its own middleware see: envelopes instead of
-// bare messages, and no panics. Only persistent actors get both, in proto_persistence.go: they have
-// middleware anyway.
+// This package observes a supervised actor from outside, by intercepting the calls from the actor's
+// mailbox to its context. It avoids middleware and context decorators, because adding either would
+// change what the actor and its own middleware see: they would get envelopes instead of bare
+// messages, and would see no panics.
+//
+// Persistent actors are the exception, since they have middleware anyway. proto_persistence.go
+// gives them both middleware and a decorator.
 
 // actorContext is what Proto.Actor registers with a mailbox.
 type actorContext interface {
@@ -13,8 +16,8 @@ type actorContext interface {
 	actor.MessageInvoker
 }
 
-// actorMailbox wraps the mailbox of a supervised actor. Only the goroutine that runs the mailbox
-// uses the fields after owner.
+// actorMailbox wraps the mailbox of a supervised actor. The fields from context onwards may only be
+// used by the goroutine that runs the mailbox.
 type actorMailbox struct {
 	actor.Mailbox
 	owner *actorProcess
@@ -25,8 +28,8 @@ type actorMailbox struct {
 	watchers actor.PIDSet
 	// inHand is the message that is being handled. It stays set after a panic.
 	inHand any
-	// abandoned means that the actor crashed while it was stopping, so that Proto.Actor never
-	// finished stopping it.
+	// stopping and stopped mean that the actor has begun and finished stopping. abandoned means that
+	// it crashed in between, so that Proto.Actor never finished stopping it.
 	stopping, stopped, abandoned bool
 }
 
@@ -72,8 +75,9 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 	returned := false
 	defer func() {
-		// The continuation of ReenterAfter is a system message. If it panics, the context still has
-		// the request that it should have answered.
+		// Proto.Actor runs the continuation of a ReenterAfter as a system message. If the continuation
+		// panics, the context still holds the request that it should have answered. Save that request,
+		// so that handleCrash can have it answered with the exit reason.
 		if !returned && m.context.Sender() != nil {
 			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
 		}

@@ -19,21 +19,24 @@ import (
 
 // This file lets an actor with Proto.Actor's persistence plugin keep its journal across restarts.
 //
-// The plugin uses Self().Id as the key of the journal. The ID of a supervised actor is a counter,
-// so that it names one incarnation, and the IDs of its children begin with that counter. So when
-// the plugin calls Self, and only then, the counter is replaced by the name of the process. The
-// actor and its other middleware see the real Self.
+// The plugin uses Self().Id as the key of the journal, but that ID changes with every restart: the
+// ID of a supervised actor comes from a counter, and the IDs of its children begin with it. So when
+// the plugin calls Self, and only then, it gets an ID in which the counter is replaced by the name
+// of the process. The actor and its other middleware see the real Self.
 //
-// All incarnations now share a journal, and a killed one may still be running. Three rules keep it
-// from writing to the journal after its successor has begun to replay it:
+// As a result, all incarnations of the actor share a journal. A killed incarnation may still be
+// running, and must not write to the journal after its successor has begun to replay it. To prevent
+// that, an actor needs a claim, which is the permission to use the journals under its process's
+// name:
 //
-//   - A persistent actor only runs while it holds a claim on the journals of its process's name. It
-//     takes the claim at its first message, and releases it when it has stopped.
+//   - A persistent actor only runs while it holds a claim. It takes the claim at its first message,
+//     and releases it when it has stopped.
 //   - An actor whose process has exited can't take a claim.
 //   - A process only spawns its actor once all earlier claims on its name have been released.
 //
-// An actor only gets Stopped after all its children have stopped, which may never happen. So the
-// successor revokes the claims that remain some time after their holders have handled Stopping.
+// An actor only gets Stopped after all its children have stopped, so a child that hangs could block
+// the successor forever. The successor therefore waits until the old actors have handled Stopping,
+// gives them some more time, and then revokes the claims that they still hold.
 
 // persistentActor is an actor that embeds persistence.Mixin, as the plugin requires.
 type persistentActor interface {
@@ -50,9 +53,10 @@ func (ap *actorProcess) registeredName() string {
 	return ""
 }
 
-// addPersistenceHooks returns a copy of props that calls [actorProcess.preparePersistent] for the
-// actor and for all its descendants. Only the producer knows whether an actor is persistent, so
-// every actor gets the hooks. They don't change how its messages are handled.
+// addPersistenceHooks returns a copy of the original props with hooks that call
+// [actorProcess.preparePersistent] for the actor and for all its descendants. Whether an actor is
+// persistent is not known until its producer function has created it, so every actor gets the
+// hooks. The hooks themselves don't change how an actor's messages are handled.
 func (ap *actorProcess) addPersistenceHooks(original *actor.Props) (*actor.Props, error) {
 	props := *original
 	onInit, err := privatePointer[[]func(actor.Context)](&props, "onInit")
@@ -63,7 +67,8 @@ func (ap *actorProcess) addPersistenceHooks(original *actor.Props) (*actor.Props
 	if err != nil {
 		return nil, err
 	}
-	// Our hook comes first, because the actor's own hooks may make Proto.Actor run the decorators.
+	// Our hook must run first. It adds a context decorator, and the actor's own hooks may make
+	// Proto.Actor apply the decorators, after which it would be too late to add one.
 	*onInit = append([]func(actor.Context){ap.preparePersistent}, *onInit...)
 	*middleware = slices.Clip(*middleware) // or Configure would append to the original's array
 	return props.Configure(actor.WithSpawnMiddleware(ap.addHooksToChildren)), nil
@@ -98,7 +103,8 @@ func (ap *actorProcess) preparePersistent(c actor.Context) {
 		w := &journalWriter{supervisingContext: c.(supervisingContext), owner: ap, key: key, process: ap.process(c.Self())}
 		w.install(chains)
 	}
-	// Every ID that Proto.Actor or this package generates contains a dollar sign.
+	// Warn if the journal's key contains a generated ID, because the key may then differ after a
+	// restart. Every ID that Proto.Actor or this package generates contains a dollar sign.
 	if isGenerated := strings.Contains(strings.TrimPrefix(key, name), "$"); isGenerated {
 		ap.warnOfGeneratedKey(c.Actor(), key)
 	}
@@ -115,9 +121,11 @@ func (ap *actorProcess) warnOfGeneratedKey(a actor.Actor, key string) {
 		slog.String("advice", "this key changes at each restart; name the actor with actors.WithName, and its children with SpawnNamed"))
 }
 
-// awaitJournals returns when no actor of an earlier process with the same name can write to a
-// journal any more, or with an error if this process dies first. It stops those actors itself,
-// because their parent may be stuck and never do so.
+// awaitJournals waits until no actor of an earlier process with the same name can write to a
+// journal any more. It returns an error if this process dies first.
+//
+// It also tells those earlier actors to stop, rather than leaving that to their parent, which may
+// be stuck.
 func (ap *actorProcess) awaitJournals(life context.Context) error {
 	claims := ap.shared.journals.claimsOn(ap.registeredName())
 	if len(claims) > 0 {
@@ -149,11 +157,13 @@ func (ap *actorProcess) awaitJournals(life context.Context) error {
 	return nil
 }
 
-// maxRevocationDelay matches the time that a supervisor gives a worker to stop.
+// maxRevocationDelay is the upper limit of [actorProcess.revocationDelay]. It equals the time that
+// a supervisor gives a worker to stop.
 const maxRevocationDelay = 5 * time.Second
 
-// revocationDelay returns how long the previous actors may wait for their children to stop. It
-// leaves at least half of the init timeout for the rest of the start.
+// revocationDelay returns how long the actors of the previous process may wait for their children
+// to stop, before the new process revokes their right to use the journals. The delay is part of the
+// new process's start, so it is at most half of the init timeout.
 func (ap *actorProcess) revocationDelay() time.Duration {
 	if ap.initTimeout < 0 {
 		return maxRevocationDelay
@@ -181,18 +191,21 @@ func (ap *actorProcess) revoke(claims []*journalClaim) {
 // journalClaims records which persistent actors of an ActorSystem can write to their journals.
 type journalClaims struct {
 	mu sync.Mutex
-	// byName has the claims on each registered name. A name without claims has no entry.
+	// byName maps the registered name of a process to the claims on that process's journals. A name
+	// without claims has no entry.
 	byName map[string]map[*journalClaim]bool
 }
 
 type journalClaim struct {
 	holder *journalWriter
-	// stopping is closed once the holder has handled Stopping.
+	// stopping is closed once the actor that holds the claim has handled its Stopping message.
+	// released is closed when the claim is released.
 	stopping, released chan struct{}
 
 	mu sync.Mutex
-	// inUse is set while the holder runs a callback. ended means that no further callback may use
-	// the claim. The claim is released as soon as it has ended and is not in use.
+	// inUse is set while the actor that holds the claim is running a callback, such as its message
+	// handler. ended means that no further callback may run under this claim. The claim is released
+	// as soon as ended is true and inUse is false.
 	inUse, ended bool
 }
 
@@ -204,7 +217,9 @@ func (c *journalClaim) beginCallback() bool {
 	return c.inUse
 }
 
-// endCallback reports whether the claim has ended, in which case the holder must release it.
+// endCallback records that the actor which holds the claim has returned from a callback. If isLast
+// is set, that ends the claim. endCallback reports whether the claim has ended, for this reason or
+// because it was revoked. If so, the caller must release the claim.
 func (c *journalClaim) endCallback(isLast bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -212,8 +227,9 @@ func (c *journalClaim) endCallback(isLast bool) bool {
 	return c.ended
 }
 
-// markStopping may be called twice, because Proto.Actor can restart an actor that is stopping. Only
-// the holder calls it.
+// markStopping records that the actor which holds the claim has handled its Stopping message. Only
+// that actor calls it, but may do so twice, because Proto.Actor can restart an actor that is
+// stopping.
 func (c *journalClaim) markStopping() {
 	select {
 	case <-c.stopping:
@@ -222,9 +238,11 @@ func (c *journalClaim) markStopping() {
 	}
 }
 
-// take returns a new claim that is in use, or nil if the process of w has exited. A successor only
-// starts after that exit, so [journalClaims.claimsOn] shows it every claim that its predecessor
-// will ever have.
+// take gives w a new claim on its journal, already marked as in use by a callback. It returns nil
+// if w's process has exited.
+//
+// The next process with the same name only starts after that exit. So when the new process calls
+// [journalClaims.claimsOn], the result is complete: the old process can't add a claim later.
 func (j *journalClaims) take(w *journalWriter) *journalClaim {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -268,7 +286,9 @@ type supervisingContext interface {
 type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
-	// key is the ID that the actor would have without a supervisor.
+	// key is the key of the actor's journal: the actor's ID, with the name of the process in place of
+	// the part that was generated for this incarnation. It is the ID that the actor would have
+	// without a supervisor.
 	key string
 	// process is the actor's entry in the registry, through which a successor stops it.
 	process actor.Process
@@ -278,10 +298,13 @@ type journalWriter struct {
 
 	// Only the goroutine that runs the actor's mailbox uses the remaining fields.
 
-	// claim is nil unless the actor holds one, or has yet to notice that it was revoked.
+	// claim is the actor's permission to use its journal, or nil if it has none. A claim that was
+	// revoked stays here until the actor's next callback notices.
 	claim *journalClaim
-	// finished means that the actor has got Stopped, or has crashed in Stopping. Proto.Actor may
-	// never run it again, so it only holds a claim for the duration of each callback.
+	// finished means that the actor has received Stopped, or has crashed while handling Stopping.
+	// Proto.Actor may never run such an actor again, and the actor then couldn't release a claim on
+	// its journal. So from now on it takes a claim for each callback, and releases it right
+	// afterwards.
 	finished bool
 }
 
@@ -300,8 +323,9 @@ func (w *journalWriter) install(chains contextChains) {
 	}
 }
 
-// whileClaimed runs a callback of the actor, unless the actor has no claim and can't take one. In
-// that case, the message that the callback would have handled becomes a dead letter.
+// whileClaimed runs a callback of the actor while the actor holds a claim, the permission to use
+// its journal. It takes a new claim if necessary. If that fails because the process has exited, the
+// callback doesn't run, and the message that it would have handled becomes a dead letter.
 func (w *journalWriter) whileClaimed(envelope *actor.MessageEnvelope, callback func()) {
 	journals := &w.owner.shared.journals
 	if w.claim == nil || !w.claim.beginCallback() {
@@ -328,7 +352,8 @@ func (w *journalWriter) refuse(envelope *actor.MessageEnvelope) {
 	}
 }
 
-// follow calls handle for a message, and keeps track of where the actor is in its life.
+// follow calls handle, which handles message. For the lifecycle messages Started, Stopping and
+// Stopped, it also records in w which stage the actor has reached.
 func (w *journalWriter) follow(message any, handle func()) {
 	switch message.(type) {
 	case *actor.Started:
@@ -371,8 +396,10 @@ func isCalledByPlugin() bool {
 	return strings.HasPrefix(frame.Function, protoModule+"/persistence.")
 }
 
-// reenteringWriter adds ReenterAfter to a [journalWriter]. Continuations bypass the middleware, and
-// one that is queued while its actor is stopping runs after Stopped, so they need the claim too.
+// reenteringWriter is a [journalWriter] that also intercepts ReenterAfter, so that continuations
+// only run while the actor holds a claim on its journal. The middleware ensures that for messages,
+// but continuations bypass the middleware. A continuation that is queued while its actor is
+// stopping even runs after Stopped.
 //
 // Future is a type parameter because it is a pointer in some versions of Proto.Actor, and an
 // interface in others.

@@ -89,8 +89,10 @@ type contextChains struct {
 	decorator *actor.ContextDecoratorFunc
 }
 
-// chainsOf returns the chains of an actor that has not started yet. It first gives the actor its
-// own copy of its props, so that a change to the chains affects no other routee of the same router.
+// chainsOf returns pointers to the middleware chain and the decorator chain of an actor that has
+// not started yet. The chains are stored in props, which all routees of a router share. So chainsOf
+// first gives the actor its own copy of the props, and the caller can change the chains without
+// affecting other actors.
 func chainsOf(context actor.Context) (chains contextChains, err error) {
 	props, err := privatePointer[*actor.Props](context, "props")
 	if err != nil {

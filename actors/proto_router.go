@@ -30,10 +30,12 @@ func (ap *actorProcess) isStopping() bool {
 // maxRouterRestarts is the limit of Proto.Actor's default strategy.
 const maxRouterRestarts = 10
 
-// retryRouter handles the crash of a router that was spawning its routees, as when their producer
-// panics. The spawn of a router only returns once it has all its routees, so the router is
-// restarted, as Proto.Actor would do. If it keeps crashing, the start fails. Init then stays
-// blocked inside package router, and counts as lingering.
+// retryRouter handles a router that crashed while spawning its routees, for example because their
+// producer function panicked. Spawning a router blocks until all its routees exist, so retryRouter
+// restarts the router, as Proto.Actor would.
+//
+// If the router keeps crashing, the start of the process fails. Its Init then stays blocked inside
+// Proto.Actor's package router, and [System.Lingering] keeps counting it.
 func (ap *actorProcess) retryRouter(failure *actor.Failure, reason error) {
 	router := ap.process(failure.Who)
 	failure.RestartStats.Fail()

@@ -37,15 +37,16 @@ type activeStream struct {
 	flatEvents bool
 	filter     *streamFilter
 
-	// The fields below belong to the pump. queue is the snapshot being sent. captured is the
-	// highest seqno that has been queued so far. marked is the snapshot's end, as announced to the
-	// consumer.
+	// The fields below are only used by the pump, the connection's writer goroutine. queue holds the
+	// unsent items of the current snapshot. captured is the highest seqno that has been queued so
+	// far. marked is the end seqno in the last snapshot marker that was sent.
 	queue    []entry
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole is the seqno up to which the consumer's copy is complete once it has received the
-	// captured items. from is the previous value of whole.
+	// whole is the seqno up to which the consumer's copy will be complete once it has received the
+	// items in queue. from is the seqno up to which it was complete before those items. The consumer
+	// is thus known to have the prepares up to from.
 	whole, from uint64
 	markers     int
 }
@@ -202,8 +203,9 @@ func (s *activeStream) capture() bool {
 		return false
 	}
 	s.buffer = s.queue
-	// A replica in the middle of a snapshot announces that snapshot's end, because later items may
-	// still belong to it.
+	// A new marker is only needed for items beyond the end of the previous one. If this copy is a
+	// replica that is itself in the middle of receiving a snapshot, the marker announces the end of
+	// that snapshot rather than the high seqno, because later items may still belong to it.
 	if newest := s.queue[len(s.queue)-1].seqno(); newest > s.marked {
 		end = min(end, max(s.request.End, high))
 		s.mark(mcbp.SnapshotMarker{
@@ -213,10 +215,12 @@ func (s *activeStream) capture() bool {
 	return true
 }
 
-// mark sends a snapshot marker. A stream's first marker starts where the consumer's current
-// snapshot starts, because the stream may be sending the rest of that snapshot. A consumer with a
-// partial snapshot lacks documents, and after a failover it has to roll back to the snapshot's
-// start.
+// mark sends a snapshot marker.
+//
+// The first marker of a stream starts at the snapshot start in the consumer's STREAM_REQ, because
+// the stream may be sending the rest of a snapshot that the consumer has only in part. The consumer
+// needs to remember that start: until the snapshot is complete it lacks documents, and after a
+// failover it would have to roll back to there.
 func (s *activeStream) mark(m mcbp.SnapshotMarker, disk bool) {
 	m.VBucket = s.vb.id
 	m.Opaque = s.request.Opaque
@@ -543,9 +547,11 @@ func (s *activeStream) encodeEvent(b []byte, it *item) []byte {
 
 // backfill tracks a stream's progress through the changes that its producer reads from disk,
 // because they are no longer in the in-memory checkpoints. A node without a disk simulates a
-// backfill for all but the newest changes. The answer to STAT dcp-vbtakeover has three forms,
-// because "nothing left" and "not counted yet" must not look alike: a manager that mistakes one for
-// the other moves a vbucket too early.
+// backfill for all but the newest changes.
+//
+// STAT dcp-vbtakeover answers differently in each of the three phases (see [backfillPhase]). That
+// way a manager can tell "no items left" from "the items have not been counted yet". If it confused
+// the two, it would move the vbucket too early.
 type backfill struct {
 	phase atomic.Int32
 	// left is the number of items of a running backfill that are not in the outbox yet.
@@ -586,8 +592,8 @@ func (b *backfill) countSent() {
 	}
 }
 
-// outOfMemory reports whether a stream from seqno needs items that are no longer in the
-// checkpoints. The caller holds mu.
+// outOfMemory reports whether a stream that starts at seqno needs a backfill, because some of its
+// items are no longer in the in-memory checkpoints. The caller holds mu.
 func (v *vbucket) outOfMemory(seqno uint64) bool {
 	limit := v.bucket.node.opts.CheckpointItems
 	return seqno < v.purged || (v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit)
@@ -657,8 +663,9 @@ func (t *takeover) step(s *activeStream) {
 	s.p.send(s.vb.id, mcbp.SetVBucketState{VBucket: s.vb.id, Opaque: s.request.Opaque, State: state}.Append(nil))
 }
 
-// blockWritesIfSlow blocks further writes if the stream has been catching up for too long. The
-// vbucket is locked.
+// blockWritesIfSlow makes the vbucket refuse clients' writes if the takeover stream s has been
+// trying to catch up for longer than [Options].TakeoverMaxTime, so that the takeover can finish.
+// The caller holds the vbucket's lock.
 func (t *takeover) blockWritesIfSlow(s *activeStream) {
 	if s.isTakeover() && t.in(takeoverStreaming) && !s.vb.backup && !s.ending() &&
 		time.Since(s.opened) > s.p.c.node.opts.TakeoverMaxTime {
@@ -666,7 +673,8 @@ func (t *takeover) blockWritesIfSlow(s *activeStream) {
 	}
 }
 
-// handleMarkerAnswer handles the confirmation of a snapshot.
+// handleMarkerAnswer handles the consumer's answer to a snapshot marker. Takeover streams ask for
+// such answers, with which the consumer confirms that it has received the whole snapshot.
 func (s *activeStream) handleMarkerAnswer(status mcbp.Status) {
 	if !s.isTakeover() || s.takeover.unacknowledged.Load() == 0 {
 		return

@@ -313,8 +313,10 @@ type bucketSettings struct {
 type documentSettings struct {
 	// MaxItem is the size of the largest value, in bytes; 0 for the usual limit.
 	MaxItem int `json:"max_item_size,omitempty"`
-	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps
-	// all documents in memory anyway.
+	// FullEviction means that the eviction policy is full eviction rather than value eviction. The
+	// node keeps all documents in memory either way, so the policy only matters in two cases: which
+	// keys clients see in a copy that was loaded from a file snapshot ([vbucket.visibleVersion]), and
+	// how a missing key is answered before traffic is enabled ([bucket.tempFailIfDegraded]).
 	FullEviction bool `json:"full_eviction,omitempty"`
 	// FullPolicy is what an ephemeral bucket does when it is full.
 	FullPolicy string `json:"-"`
@@ -500,12 +502,14 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 	return all
 }
 
-// A bucket has three memory limits. Clients may fill the bucket up to the first, their share of the
-// quota; beyond it they get a temporary failure, because the rest is reserved for replication. A
-// document that could never fit is permanently refused. The second limit is the quota itself, at
-// which consumers stop acknowledging, so that producers stop sending once the flow-control buffers
-// are full. The quota plus those buffers is the third limit, which bounds the data that a peer can
-// make the node store: a peer that keeps sending is disconnected.
+// A bucket has three memory limits, in ascending order:
+//
+//  1. The clients' share of the quota. Beyond it, clients' writes get a temporary failure, because
+//     the rest is reserved for replication. A document that could never fit is refused permanently.
+//  2. The quota itself. Beyond it, consumers stop sending buffer acknowledgements, so that
+//     producers stop sending once the flow-control buffers are full.
+//  3. The quota plus those buffers. A peer that keeps sending beyond this limit is disconnected,
+//     which bounds the data that it can make the node store.
 
 // clientShare is the part of the quota that clients may fill, in per cent.
 const clientShare = 93
@@ -530,8 +534,8 @@ func (b *bucket) checkQuota(size int64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// shortage returns and logs a message if a request was refused because the bucket's memory is full.
-// Otherwise it returns "".
+// shortage checks whether request f was refused with status because the bucket's memory is full. If
+// so, it logs a warning and returns an explanation for the client. Otherwise it returns "".
 func (b *bucket) shortage(f mcbp.Frame, status mcbp.Status) string {
 	if (status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure) ||
 		b.checkQuota(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
@@ -562,9 +566,12 @@ func (b *bucket) takesReplicas() bool {
 	return b.memory.Load() <= b.quota.Load()
 }
 
-// isOverrun reports whether the bucket has received more data than the quota and the consumers'
-// buffers allow. Each limit may be exceeded by one document, and an item takes no more memory than
-// its message on the wire.
+// isOverrun reports whether the bucket holds more data than producers that obey flow control could
+// have sent. That amount is the quota plus, for each consumer, its flow-control buffer and one
+// document of the largest size, by which a limit may be overshot.
+//
+// The buffers count bytes on the wire. Comparing them with memory is safe, because an item takes no
+// more memory than its message.
 func (b *bucket) isOverrun() bool {
 	if b.takesReplicas() {
 		return false

@@ -23,9 +23,9 @@ type clusterConfig struct {
 // clusterConfigExtras is the length of an epoch and a revision.
 const clusterConfigExtras = 16
 
-// setClusterConfig answers SET_CLUSTER_CONFIG. As in real engines, a lower revision replaces a
-// higher one: the publisher must make sure that revisions only grow. An empty key sets the
-// configuration for connections without a bucket.
+// setClusterConfig answers SET_CLUSTER_CONFIG. As in real engines, the new configuration replaces
+// the current one even if its revision is lower, so the sender must make sure that revisions only
+// grow. An empty key sets the configuration for connections without a bucket.
 func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	config := configIn(f)
 	if config.revision < 1 {
@@ -141,7 +141,8 @@ func (n *Node) announce(b *bucket) {
 	}
 }
 
-// announcer is the goroutine that writes the announcements, one at a time.
+// announcer is the goroutine that notifies the client of new cluster configurations. It sends one
+// notification at a time.
 func (c *conn) announcer() {
 	var reported *clusterConfig
 	for {
@@ -354,7 +355,9 @@ func (b *bucket) handOver() mcbp.Status {
 	return b.endStandalone(b.clearUnused())
 }
 
-// markReplicated is like markManaged, for a manager that has started replications.
+// markReplicated ends standalone mode because another node has requested a stream, which means that
+// a cluster manager has started replications. Unlike [bucket.markManaged], it never deletes
+// vbuckets.
 func (b *bucket) markReplicated() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -364,8 +367,10 @@ func (b *bucket) markReplicated() mcbp.Status {
 	return b.endStandalone(false)
 }
 
-// offer is like markManaged, for a manager that wants to create a bucket of this name. It changes
-// nothing if the bucket contains documents, because the manager may not want them.
+// offer is called when a cluster manager sends CREATE_BUCKET for this existing bucket. If the
+// bucket is standalone and has never contained a document, offer hands it to the manager as
+// [bucket.markManaged] does, and applies the given parameters. A bucket with documents is left
+// unchanged, because the manager asked for a new bucket and may not want them.
 func (b *bucket) offer(given map[string]string) mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()

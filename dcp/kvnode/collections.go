@@ -190,8 +190,9 @@ type collection struct {
 	metered bool
 }
 
-// maxTTL limits the expiry of a collection's documents. A limit that is set to 0 seconds means that
-// they never expire.
+// maxTTL limits the expiry of a collection's documents. If the field set is false, the collection
+// has no limit of its own, and the bucket's applies. If set is true and seconds is 0, no limit
+// applies, not even the bucket's.
 type maxTTL struct {
 	set     bool
 	seconds uint32
@@ -476,8 +477,9 @@ func (s *collectionSet) changes(m *manifest) (events []collectionEvent) {
 	return events
 }
 
-// with returns the set that results from applying events to s. A copy that was offline may get an
-// event that drops a scope or collection that it never had.
+// with returns the set that results from applying events to s. It tolerates an event that drops a
+// scope or collection that is not in s, because a copy that was offline may have missed its
+// creation.
 func (s *collectionSet) with(events ...collectionEvent) *collectionSet {
 	next := &collectionSet{uid: s.uid, scopes: slices.Clone(s.scopes), collections: slices.Clone(s.collections)}
 	for _, e := range events {
@@ -744,7 +746,8 @@ func (v *vbucket) followManifest() {
 // record stores e and, if e drops a collection, removes that collection's documents. The caller
 // holds mu, and must update the copy's collections.
 func (v *vbucket) record(e collectionEvent, seqno uint64) {
-	// A replica that was offline may see a collection created again, without seeing the
+	// A create event for a collection that already exists implies a drop, so the old documents must
+	// go then too. A replica that was offline may see a collection created again without seeing the
 	// drop in between.
 	if e.kind == mcbp.EventCollectionEnd || (e.kind == mcbp.EventCollectionBegin && v.open().has(e.collection)) {
 		v.purge(e.collection)
@@ -780,7 +783,8 @@ func (v *vbucket) purge(collection uint32) {
 	}
 }
 
-// eventsIn returns the events among items.
+// eventsIn decodes those items that hold collection events, which are changes of scopes and
+// collections. It skips all other items.
 func eventsIn(items []*item) (events []collectionEvent) {
 	for _, it := range items {
 		if isEvent(it.key) {

@@ -58,12 +58,16 @@ type conn struct {
 	// wrote is when the last write started, in Unix nanoseconds.
 	wrote atomic.Int64
 	once  sync.Once
-	// stalled is set once a client's request has waited for a pause, a takeover or a replica.
+	// stalled is set once a request on this connection has had to wait: for a paused node to resume,
+	// for a takeover to finish, or for replicas to acknowledge a durable write. [conn.flush] then
+	// keeps the connection open if the client has gone, so that its remaining requests are still
+	// executed.
 	stalled atomic.Bool
 
 	// The fields below belong to the reader.
 	authenticated bool
-	// user is empty for the node's own account.
+	// user is the name of the user who has logged in. It is empty if the client used the node's own
+	// account, [Options].User.
 	user     string
 	login    *login
 	features featureSet
@@ -246,9 +250,12 @@ func (c *conn) drainOutbox() {
 	c.out.waitBelow(outboxLimit)
 }
 
-// flush writes the pending output. On an error it closes the connection, which the reader notices.
-// But like an engine, the node still executes the requests that have piled up during a stall, even
-// if their client has gone.
+// flush writes the pending output. On an error it closes the connection, which the reader goroutine
+// notices.
+//
+// There is one exception. If an ordinary client has disconnected after one of its requests had to
+// wait (see the stalled field), the connection stays open. Like a real engine, the node then still
+// executes the requests that piled up during the wait.
 func (c *conn) flush() {
 	err := c.out.flush(c.writer())
 	if err == nil {

@@ -96,7 +96,9 @@ func (c *consumer) handleMessage(f mcbp.Frame) error {
 	return nil
 }
 
-// streamOf finds the stream of a message. The error status depends on what was negotiated.
+// streamOf returns the stream that message f belongs to. It returns an error status if the vbucket
+// has no stream, or if the stream has a different opaque. The status is one of the newer DCP codes
+// if the producer has agreed to use them, and otherwise the older equivalent.
 func (c *consumer) streamOf(f mcbp.Frame) (*passiveStream, mcbp.Status) {
 	s := c.streams[f.VBucket()]
 	if s != nil && s.cut.Load() {
@@ -160,8 +162,9 @@ func (c *consumer) nextOpaque() mcbp.Opaque {
 	return hostOpaque(c.counter)
 }
 
-// settle sends the frames that are due after the input handled so far: the next setting of the
-// negotiation, STREAM_REQs that were waiting for the negotiation to finish, and an acknowledgement.
+// settle is called when all input so far has been handled. It sends the frames that have become
+// due: the next CONTROL of the negotiation with the producer, the STREAM_REQs that were waiting for
+// that negotiation to finish, and a buffer acknowledgement.
 func (c *consumer) settle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -172,7 +175,8 @@ func (c *consumer) settle() {
 	c.step()
 }
 
-// step is like settle, but isn't triggered by input. The caller holds mu.
+// step sends the frames that are due, as described at [consumer.settle]. Unlike settle, it doesn't
+// record that input has arrived, so it can be called at other times too. The caller holds mu.
 func (c *consumer) step() {
 	n := &c.negotiation
 	if !n.started && len(c.queued) > 0 {
@@ -280,7 +284,8 @@ type negotiation struct {
 	buffer     uint32
 }
 
-// setting is a CONTROL, or GET_ERROR_MAP if the key is empty.
+// setting is one request of a consumer's negotiation with its producer. It is a CONTROL with this
+// key and value, except that an empty key stands for GET_ERROR_MAP.
 type setting struct {
 	key, value string
 }
@@ -337,7 +342,8 @@ func bufferSetting(buffer uint32) setting {
 	return setting{settingBuffer, strconv.FormatUint(uint64(buffer), 10)}
 }
 
-// resize negotiates another buffer size, after everything that is already queued.
+// resize queues a CONTROL that tells the producer a new size of the flow-control buffer. It is sent
+// after the negotiation's other queued requests.
 func (n *negotiation) resize(buffer uint32) {
 	n.rest = append(n.rest, []setting{bufferSetting(buffer)})
 }
@@ -394,8 +400,9 @@ func (n *negotiation) handleAnswer(opaque mcbp.Opaque, status mcbp.Status) bool 
 	return true
 }
 
-// passiveStream receives the changes of a vbucket. Its fields belong to its consumer,
-// except for cut.
+// passiveStream receives the changes of a vbucket. The lock of the consumer that owns the stream
+// guards its fields, unless their comments say otherwise. The field cut is atomic, because the
+// vbucket sets it without that lock.
 type passiveStream struct {
 	vb     *vbucket
 	opaque mcbp.Opaque
@@ -408,14 +415,14 @@ type passiveStream struct {
 	start     uint64
 	// A closed stream ignores any further messages.
 	closed bool
-	// last is the newest seqno received. If confirm is set, the snapshot must be
-	// confirmed at ackAt.
+	// last is the newest seqno received. confirm means that the producer wants an answer to the
+	// current snapshot's marker. That answer is due when last reaches ackAt, the end of the snapshot.
 	last    uint64
 	ackAt   uint64
 	confirm bool
-	// consumer is the consumer that sends the vbucket's acknowledgements, if the producer has
-	// accepted the stream and wants them. acknowledged is the last seqno acknowledged. The
-	// vbucket's lock guards these fields.
+	// The vbucket's lock guards the next three fields, which are for acknowledging durable writes.
+	// acknowledges means that the producer has accepted the stream and wants seqno acknowledgements.
+	// They are sent through consumer, and acknowledged is the seqno in the last one.
 	consumer     *consumer
 	acknowledges bool
 	acknowledged uint64
@@ -487,7 +494,8 @@ func (c *consumer) addStream(f mcbp.Frame) error {
 }
 
 // request sends a stream's STREAM_REQ, either for the first time or again after a rollback. If the
-// vbucket has changed while the stream was queued, the ADD_STREAM is refused in the usual way.
+// stream has lost its vbucket while it was waiting, for example because the vbucket became active
+// or was deleted, request instead refuses the ADD_STREAM with NOT_MY_VBUCKET.
 func (c *consumer) request(s *passiveStream) {
 	v := s.vb
 	v.mu.Lock()
@@ -717,8 +725,9 @@ func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	return nil
 }
 
-// marker starts a snapshot. If the previous snapshot was not received completely, the seqno range
-// in which the copy is incomplete is extended.
+// marker handles a snapshot marker, which starts a snapshot. If the previous snapshot was not
+// received completely, the two are merged: the copy keeps the old snapshot's start and takes the
+// new one's end, because it is incomplete in that whole range.
 func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -776,7 +785,8 @@ func (c *consumer) handleDocument(s *passiveStream, wire []byte, it *item) mcbp.
 	return mcbp.StatusSuccess
 }
 
-// handleSeqnoAdvance handles a seqno without data for this copy.
+// handleSeqnoAdvance handles SEQNO_ADVANCED: it raises the copy's high seqno without storing an
+// item.
 func (s *passiveStream) handleSeqnoAdvance(seqno uint64) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -790,8 +800,9 @@ func (s *passiveStream) handleSeqnoAdvance(seqno uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// admits checks that the stream may send this seqno: it must increase and belong to the snapshot.
-// The vbucket is locked.
+// admits checks the seqno of an incoming message, and records it as the last one received. The
+// seqno must be above the copy's high seqno, and not beyond the end of the current snapshot. The
+// caller holds the vbucket's lock.
 func (s *passiveStream) admits(seqno uint64) mcbp.Status {
 	switch v := s.vb; {
 	case v.passive != s:

@@ -60,8 +60,12 @@ func (s *activeStream) captureDisk() bool {
 	return true
 }
 
-// readFile queues the persisted items, and updates their marker. It returns false if the stream has
-// failed, or if the file is changing, in which case the flusher wakes the stream again.
+// readFile reads the vbucket from disk, queues the items that the stream has yet to send, and fills
+// in the durability seqnos of their snapshot marker m.
+//
+// It returns false if the read fails, which ends the stream. It also returns false if the high
+// seqno on disk differs from m.End. The flusher is then changing the file, and will wake the stream
+// again.
 func (s *activeStream) readFile(m *mcbp.SnapshotMarker) bool {
 	h, items, err := readCopy(s.vb.bucket.flusher.file, s.vb.id)
 	if err != nil {

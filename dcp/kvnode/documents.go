@@ -33,8 +33,9 @@ func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status m
 	return v, key, mcbp.StatusSuccess
 }
 
-// statusHeld is never sent: the request waits until its vbucket is no longer pending, and is then
-// handled again.
+// statusHeld is an internal status that is never sent to a client. A handler returns it if the
+// request's vbucket is pending. The connection then waits until the vbucket has left that state,
+// and handles the request again.
 const statusHeld mcbp.Status = math.MaxUint16
 
 // hold waits while a copy is pending. It returns false if the connection has been closed.

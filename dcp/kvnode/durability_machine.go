@@ -55,8 +55,8 @@ type durability struct {
 	queue []preparedWrite
 	// acks is the seqno that each other copy has acknowledged, by name.
 	acks map[string]uint64
-	// complete is the end of the last complete snapshot, and persisted is that of the last one that
-	// is complete on disk.
+	// complete is the end seqno of the last snapshot that the copy has in full. persisted is the end
+	// seqno of the last snapshot that it has in full on disk.
 	complete, persisted uint64
 	// backfilled is the end of the last disk snapshot. A disk snapshot does not preserve the
 	// durability levels of its writes, so the copy acknowledges nothing more until it has persisted
@@ -72,8 +72,9 @@ func newDurability(name string) durability {
 	return durability{name: name, acks: map[string]uint64{}}
 }
 
-// isPossible reports whether the chains are allowed, and could commit a write if all of their
-// members were up.
+// isPossible reports whether the topology permits durable writes. There must be at least one chain.
+// Each chain must have enough named members to form a majority, but no more than d.copies allows.
+// Whether the members are up doesn't matter.
 func (d *durability) isPossible() bool {
 	for _, c := range d.chains {
 		defined := 0
@@ -103,8 +104,11 @@ func (d *durability) setRole(active bool, chains []chain) {
 	d.active, d.chains = active, chains
 }
 
-// prepare queues w, which must have the highest seqno so far. If an earlier write of the same key
-// is still queued, it was committed or aborted without this copy being notified.
+// prepare queues w, which must have the highest seqno so far.
+//
+// A key has only one pending write at a time. So if an earlier write of w's key is still queued, it
+// must have been committed or aborted without this copy being notified. prepare leaves it to the
+// caller to remove that write.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
 // recordAck records that the named copy has all prepares up to seqno. The recorded seqno never
@@ -115,7 +119,8 @@ func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d
 // acknowledges again.
 func (d *durability) removeCopy(name string) { delete(d.acks, name) }
 
-// recordSnapshot records the marker of a snapshot.
+// recordSnapshot updates d.backfilled for an incoming snapshot marker. It takes the marker's end if
+// the snapshot is a disk snapshot, or if it ends before the last disk snapshot would have.
 func (d *durability) recordSnapshot(m mcbp.SnapshotMarker) {
 	if m.Flags&mcbp.SnapshotDisk != 0 || m.End < d.backfilled {
 		d.backfilled = m.End
@@ -128,9 +133,12 @@ func (d *durability) recordProgress(complete, persisted uint64) {
 	d.raise()
 }
 
-// raise updates highPrepared. Committed and aborted writes count only once the snapshot is
-// complete. Until then, an earlier prepare may be missing because it was superseded by a newer
-// version that has not arrived yet.
+// raise advances highPrepared past the queued prepares that this copy has stored as their
+// durability levels require.
+//
+// It also advances highPrepared to the newest committed or aborted write, but only once the
+// snapshot with that write is complete. Until then, the copy may lack an earlier prepare, which the
+// snapshot omits in favour of a newer version that has not arrived yet.
 func (d *durability) raise() {
 	if d.persisted < d.backfilled {
 		return

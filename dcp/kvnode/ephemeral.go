@@ -17,18 +17,24 @@ import (
 // durable write is purged like a tombstone, and until then its document can't be evicted.
 
 const (
-	// watermarkInterval is how often a cache without writes checks its high watermark.
+	// watermarkInterval is how often a cache (an ephemeral bucket that evicts documents) checks
+	// whether its memory use is above the high watermark. A write that exceeds the watermark triggers
+	// eviction sooner.
 	watermarkInterval = 5 * time.Second
-	// quotaInterval is how often a cache checks whether it fits into a lower quota yet.
+	// quotaInterval applies after the quota of a cache (an ephemeral bucket that evicts documents)
+	// was lowered. It is how often the cache checks whether it has shrunk enough for the new quota to
+	// take effect.
 	quotaInterval = 30 * time.Second
 )
 
 // reclaimer is the state of [bucket.reclaim].
 type reclaimer struct {
-	// isUrgent means that a write has exceeded the high watermark, or that the quota was lowered.
+	// isUrgent makes the next call of [bucket.reclaim] free memory without waiting for the usual
+	// intervals. It is set when a write exceeds the high watermark, or when the quota is lowered.
 	isUrgent atomic.Bool
-	// isPurgerOff is set when the purge age is changed to -1. As in engines, another age doesn't
-	// start the purger again, but setting its interval does.
+	// isPurgerOff disables the purging of tombstones. It is set when the purge age is changed to -1.
+	// As in real engines, changing the age back doesn't enable purging again; only setting the purge
+	// interval does.
 	isPurgerOff atomic.Bool
 	// lowerQuota is a reduced quota that is not enforced yet, and is so far only used to compute
 	// the watermarks. It is 0 if no reduction is pending.
@@ -95,7 +101,10 @@ func (b *bucket) reclaim(now time.Time) {
 	}
 }
 
-// evict shrinks the actives to their share of the low watermark, however large the replicas are.
+// evict evicts documents from the active copies if the bucket's memory use is above the low
+// watermark. It divides the watermark evenly among all copies, and shrinks the active copies until
+// together they fit into their shares. Replicas that exceed their own shares don't cause more
+// eviction.
 func (b *bucket) evict(now time.Time) {
 	var copies, actives, size int64
 	for v := range b.copies() {
@@ -132,11 +141,14 @@ func (v *vbucket) evict(fraction float64, now time.Time) {
 	}
 }
 
-// completedPrepares are the prepares of committed writes in a copy of an ephemeral bucket.
+// completedPrepares tracks the committed durable writes in one copy of an ephemeral bucket. An
+// engine keeps the prepare of such a write until it is purged like a tombstone, and can't evict the
+// document before that.
 type completedPrepares struct {
-	// at is the Unix time of the commit, by key.
+	// at maps each key to the Unix time at which its last durable write was committed.
 	at map[string]int64
-	// total includes the prepares that have been purged or replaced.
+	// total counts all commits so far, including those whose prepares have since been purged or
+	// replaced.
 	total int
 }
 

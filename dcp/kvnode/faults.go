@@ -54,8 +54,10 @@ type Tap interface {
 type DiskKind uint8
 
 // The kinds of disk access. During warm-up, a node reads one vbucket at a time. It writes changes
-// in batches, and a batch survives a crash once it is written. A node without a disk reports only
-// the writes that a SEQNO_PERSISTENCE would wait for.
+// in batches, and a batch survives a crash once it is written.
+//
+// A node without a disk makes no real accesses. It only reports a DiskWrite when it handles a
+// SEQNO_PERSISTENCE, so that a fault can still delay the answer.
 const (
 	DiskRead DiskKind = iota
 	DiskWrite
@@ -213,8 +215,9 @@ func (p *producer) dropStream(vb uint16) (mcbp.Opaque, bool) {
 // tapState is a connection's Tap and its state.
 type tapState struct {
 	tap Tap
-	// mute discards everything that the node sends, because its half of the connection is closed.
-	// finishing makes the reader discard what the peer still sends.
+	// mute means that the node's sending half of the connection is closed, so all its output is
+	// discarded. finishing means that [Session.Finish] was called, so the reader goroutine discards
+	// all further input.
 	mute, finishing atomic.Bool
 }
 

@@ -33,8 +33,8 @@ type flusher struct {
 	expedited chan struct{}
 	compact   bool
 
-	// quit is closed when the node goes down. flush means that the remaining changes must be
-	// written first.
+	// quit is closed when the node goes down. flush means that the flusher must then write the
+	// remaining changes before it exits.
 	quit  chan struct{}
 	flush bool
 	once  sync.Once
@@ -412,8 +412,8 @@ func (v *vbucket) handleFlushed(b batch) {
 	}
 }
 
-// restoreVBucket builds a vbucket from its data on disk. It is only written back if the restart has
-// changed it.
+// restoreVBucket builds a vbucket from its data on disk. It only queues the vbucket for writing if
+// the restart has changed it, for example by adding an entry to its failover log.
 func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean bool) *vbucket {
 	events := eventsIn(items)
 	collections := firstManifest.open.with(events...)
@@ -450,8 +450,10 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.handleRoleChanged()
-	// Engine 8.0 gives each event a checkpoint of its own in the first copies that it loads. This
-	// node does so in every copy.
+	// An active copy may just have added collection events, to catch up with the bucket's manifest.
+	// Engine 8.0 gives each of those events a checkpoint of its own, though only in the first copies
+	// that it loads. This node does so in every copy, so the open checkpoint starts at the last
+	// event.
 	if v.high > h.High+1 {
 		v.checkpoint.beginAt(v.high)
 	}

@@ -38,9 +38,12 @@ type item struct {
 	// durability level of a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
-	// prior is the seqno of the prepare that this version commits or aborts; otherwise 0. since is
-	// the first seqno of an unbroken sequence of prepares and aborts of the key before this
-	// version; 0 if there is none. A replica that may have missed them has a lower bound.
+	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does neither.
+	//
+	// since tells a rollback how far back the prepares and aborts go that this version has replaced.
+	// It is the first seqno of the unbroken sequence of prepares and aborts of the key that directly
+	// precedes this version, or 0 if there is none. A replica whose snapshot may have omitted them
+	// stores the lowest seqno that they could have had.
 	prior, since uint64
 }
 
@@ -58,7 +61,8 @@ const (
 	gap
 )
 
-// follows records that the item supersedes old, which is a prepare or abort marker.
+// follows records in it.since that the item supersedes old, which is a prepare or abort marker of
+// the same key. If old itself superseded earlier ones, the item keeps the seqno of the first.
 func (it *item) follows(old *item) {
 	it.since = old.seqno
 	if old.since != 0 {
@@ -99,8 +103,9 @@ func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 type itemLog struct {
 	blocks [][]byte
 	// index finds documents by key. It is a hash table with open addressing, at most seven eighths
-	// full; used is the number of its slots in use. marks finds prepares and abort marks, which are
-	// rare.
+	// full. used is the number of its slots in use.
+	//
+	// Prepares and abort markers are rare, and are not in index. The map marks finds them by key.
 	index []address
 	used  int
 	marks map[string]address
@@ -383,7 +388,8 @@ const (
 	maxEntryHeader = entryFrame + entryKey + 2*binary.MaxVarintLen64 + 3*4 + 1 + 2*binary.MaxVarintLen64
 )
 
-// The shape of an entry: the kind in the lowest two bits, and flags.
+// The first byte of an entry is called its shape. The lowest two bits hold the [itemKind]. The
+// other bits are flags, which describe the item and say which optional fields the entry has.
 const (
 	shapeKind    = 1<<2 - 1
 	shapeDeleted = 1 << (iota + 1)
@@ -391,7 +397,8 @@ const (
 	shapeFlags
 	shapeExpiry
 	shapeDeleteTime
-	// shapeDurable means that level, prior and since follow.
+	// shapeDurable means that the entry includes the item's fields for durable writes: level, prior
+	// and since.
 	shapeDurable
 )
 
@@ -497,7 +504,8 @@ func (it *item) entry() entry {
 	return e
 }
 
-// endEntry completes the entry that began at start.
+// endEntry completes the entry that begins at offset start of b, by appending its total length.
+// That length allows a block to be read backwards.
 func endEntry(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, uint32(len(b)-start+4))
 }

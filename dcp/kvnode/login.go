@@ -50,7 +50,8 @@ type login struct {
 	// steps holds one conversation for each valid password. The conversations share a salt and
 	// nonce, so to the client they look like one.
 	steps []*scram.ServerConversation
-	// user is empty for the node's own account.
+	// user is the name of the user who is logging in. It is empty if the client uses the node's own
+	// account, [Options].User.
 	user string
 }
 
@@ -245,8 +246,11 @@ func keyed(newHash func() hash.Hash, key []byte, text string) []byte {
 	return mac.Sum(nil)
 }
 
-// lookup returns the keys for name, even if the user is unknown. A node without an account accepts
-// logins with an empty password, because some clients always log in.
+// lookup returns the SCRAM credentials for the user called name. It returns credentials even for an
+// unknown user, so that a client can't tell which users exist; see [scramAccount].
+//
+// A node without an account accepts any name with an empty password, because some clients always
+// log in.
 func (a *scramAccount) lookup(name string) (scram.StoredCredentials, error) {
 	if a.open {
 		return (&scramAccount{mechanism: a.mechanism, iterations: a.iterations, user: name, saltKey: a.saltKey}).derive("")

@@ -35,9 +35,11 @@ type Node struct {
 	limiter *rateLimiter
 	// aux is a semaphore that holds a token for each busy AuxIO thread.
 	aux chan struct{}
-	// gone is closed by Close, which stops the accept loop. halted is closed whenever the node goes
-	// down, and wg tracks the goroutines that exit in response. Each restart creates a new halted
-	// channel, so only those goroutines may read that field.
+	// gone is closed by Close, to stop the accept loop.
+	//
+	// halted is closed whenever the node goes down, and wg tracks the goroutines that must then exit.
+	// Each restart replaces halted with a new channel, after those goroutines have exited. So they
+	// may read the field without a lock, but no other goroutine may.
 	gone      chan struct{}
 	accepting sync.WaitGroup
 	halted    chan struct{}
@@ -365,8 +367,8 @@ func (n *Node) forget(c *conn) {
 // tick is the timer resolution for NOOPs, buffer acknowledgements and idle timeouts.
 const tick = 50 * time.Millisecond
 
-// housekeep runs all periodic work until done is closed. The expiry pager first runs one
-// ExpiryInterval after the time paged.
+// housekeep runs all periodic work until done is closed. paged counts as the time of the expiry
+// pager's previous run, so the first run is one ExpiryInterval after it.
 func (n *Node) housekeep(done <-chan struct{}, paged time.Time) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -594,7 +596,8 @@ func (n *Node) unreadableBuckets() error {
 	return errors.Join(errs...)
 }
 
-// findBucket opens a bucket. It deletes the empty file of an interrupted creation and returns nil.
+// findBucket opens the bucket whose file is at path. If the file is empty because its creation was
+// interrupted, findBucket deletes it and returns a nil bucket.
 func (n *Node) findBucket(path string) (*bucket, error) {
 	var s storedSettings
 	file, err := n.disk.Open(path, &s)
@@ -744,8 +747,9 @@ type pauseGate struct {
 // Pause does nothing.
 func (n *Node) Pause() { n.pause() }
 
-// pause returns a function that ends this pause only. It returns nil if the node was
-// already paused.
+// pause pauses the node, and returns a function that resumes it. The function does nothing if this
+// pause has already ended, so it never ends a later pause. If the node is already paused, pause
+// returns nil.
 func (n *Node) pause() (resume func()) {
 	n.gate.mu.Lock()
 	defer n.gate.mu.Unlock()
@@ -762,7 +766,8 @@ func (n *Node) pause() (resume func()) {
 // Resume ends a pause, whoever started it. If the node is not paused, it does nothing.
 func (n *Node) Resume() { n.resume(nil) }
 
-// resume ends the pause that its argument identifies, or any current pause if the argument is nil.
+// resume ends a pause. Each pause has its own channel, n.gate.shut. If a channel is passed, resume
+// only ends the pause with that channel. If nil is passed, it ends whichever pause is in effect.
 func (n *Node) resume(one chan struct{}) {
 	n.gate.mu.Lock()
 	defer n.gate.mu.Unlock()

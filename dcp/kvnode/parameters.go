@@ -27,7 +27,7 @@ type parameter struct {
 	only string
 	// fixed means that SET_PARAM can't change it.
 	fixed bool
-	// since80 means that older engines lack it.
+	// since80 means that engines before 8.0 don't have this parameter.
 	since80 bool
 }
 
@@ -98,8 +98,9 @@ func (b *bucket) useParameters(given map[string]string) {
 	b.values.Store(p)
 }
 
-// saveParameters applies the given parameters and writes them to disk, because a node that opens
-// its buckets by itself gets no CREATE_BUCKET after a restart. The caller holds admin.
+// saveParameters applies the given parameters and writes them to disk. They must be stored because,
+// unless [Options].BucketsOnDemand is set, a restarted node opens its buckets without a
+// CREATE_BUCKET that would supply the parameters again. The caller holds admin.
 func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 	if b.flusher != nil {
 		if err := b.changeSettings(func(s *storedSettings) { s.storedParameters = storeParameters(given) }); err != nil {

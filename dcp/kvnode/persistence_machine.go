@@ -76,8 +76,8 @@ func (h header) afterRestart(clean bool, uuid uint64) header {
 	return h
 }
 
-// damage is why a copy has lost its documents. It is part of the copy's header until the copy has
-// documents again.
+// damage records why a copy's documents could not be read from disk. It stays in the copy's header
+// until the copy becomes active or is rolled back to receive documents again.
 type damage struct {
 	// File is the name of the file that still has the lost documents, in the node's directory.
 	File string `json:"file"`
@@ -107,12 +107,13 @@ type batch struct {
 	// empty lists dropped collections, whose items are all deleted.
 	empty  []uint32
 	remove []string
-	// settle lists the keys whose prepare or abort marker is to be removed. Writing a document
-	// removes those of its key too.
+	// settle lists the keys whose prepare or abort marker must be removed. Writing a document also
+	// removes the prepare or abort marker of its key.
 	settle []string
 	write  []*item
 	header header
-	// rollbacks is how many times the copy had been rolled back when the batch was created.
+	// rollbacks is how many times the copy had been rolled back when the batch was created. Comparing
+	// it with the current count reveals a rollback that happened while the batch was being written.
 	rollbacks int
 }
 
@@ -155,7 +156,8 @@ type persistence struct {
 	// persisted is the newest seqno on disk. captured is the newest seqno that was put
 	// into a batch.
 	persisted, captured uint64
-	// snapStart and snapEnd are the snapshot that contains persisted, as in a header.
+	// snapStart and snapEnd are the bounds of the snapshot that contains the newest seqno on disk.
+	// They have the same meaning as in a [header].
 	snapStart, snapEnd uint64
 	// fresh means that the next batch is the first of this copy, or the first since it was rolled
 	// back to nothing.
@@ -219,8 +221,9 @@ func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.snapStart, p.snapEnd = min(p.snapStart, to), min(p.snapEnd, to)
 }
 
-// recordCommit records that b is on disk. If the copy was rolled back meanwhile, b's seqnos are no
-// longer valid, and the persisted seqno only advances with the next batch.
+// recordCommit records that batch b is on disk, and advances the persisted seqno to b's high seqno.
+// But if the copy was rolled back while b was being written, b's seqnos are no longer valid. The
+// persisted seqno then stays unchanged until the next batch.
 func (p *persistence) recordCommit(b batch) {
 	if b.rollbacks == p.rollbacks {
 		p.persisted = b.header.High

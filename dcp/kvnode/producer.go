@@ -75,7 +75,8 @@ type link struct {
 
 func (l *link) connection() Connection { return l.name }
 
-// put sends a whole frame and counts it for flow control.
+// put queues a complete frame for sending. On a producer, it also adds the frame to the
+// unacknowledged bytes that flow control limits.
 func (l *link) put(f mcbp.Frame) {
 	if l.outstanding != nil {
 		l.outstanding.Add(int64(mcbp.FlowControlCost(f)))
@@ -455,7 +456,8 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 			return mcbp.StatusInvalid
 		}
 	case "supports_cursor_dropping", "supports_cursor_dropping_vulcan", "supports_hifi_MFU":
-		// These announce capabilities of the consumer, and request nothing.
+		// With these keys the consumer only announces its capabilities, so they are accepted and have
+		// no effect.
 	case "change_streams", "stream_buffer_size", "enable_stream_id", "force_value_compression":
 		return mcbp.StatusNotSupported
 	default:
@@ -554,7 +556,7 @@ func (r *readyList) len() int {
 	return len(r.list) - r.head
 }
 
-// pop returns nil if the list is empty.
+// pop removes and returns the first stream in the list. It returns nil if the list is empty.
 func (r *readyList) pop() *activeStream {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -20,8 +20,9 @@ const scanIDLen = 16
 // scanID is random, so that clients can't guess each other's scans.
 type scanID [scanIDLen]byte
 
-// rangeScans are the scans of a bucket that no connection is working on. They end with the
-// connection that created them, or when they expire.
+// rangeScans holds a bucket's range scans between requests. A connection takes a scan out while it
+// works on it, and puts it back afterwards. A scan ends when the connection that created it closes,
+// or when the scan expires.
 type rangeScans struct {
 	mu   sync.Mutex
 	idle map[scanID]*rangeScan

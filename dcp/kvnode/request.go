@@ -262,8 +262,9 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	return c.withReason(c.answer(f, status), why)
 }
 
-// layout specifies the valid header of a request, independently of its content. Engines refuse
-// everything else, so that no option is accepted and ignored.
+// layout specifies which headers are valid for a command, regardless of the content of the
+// request's body. Like real engines, the node refuses a request with any other header, so that it
+// never silently ignores an option that the client has set.
 type layout struct {
 	// extras is a bit set of the allowed lengths of the extras: bit n stands for n bytes.
 	extras          uint64
@@ -422,8 +423,8 @@ func (s featureSet) list() (features []mcbp.Feature) {
 	return features
 }
 
-// offered are the node's features, including those that change nothing for a client that does not
-// use them, such as extended error codes.
+// offered is the set of HELLO features that the node accepts. It includes features such as extended
+// error codes, which make no difference to a client that does not use them.
 var offered = func() (s featureSet) {
 	for _, f := range []mcbp.Feature{
 		mcbp.FeatureMutationSeqno,
@@ -524,8 +525,8 @@ func (c *conn) compatibleStatus(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 // A quiet read is only answered if it finds the document, and a quiet mutation only if it fails. A
 // client sends many quiet commands and then a NOOP, whose answer means that all of them are done.
 
-// ordinaryForms maps quiet commands to their ordinary form. GET is missing, because its
-// number is 0.
+// ordinaryForms maps quiet commands to their ordinary form, and all other opcodes to 0. GETQ has no
+// entry, because the opcode of GET is itself 0; [nonQuietOpcode] treats it separately.
 var ordinaryForms = [256]mcbp.Opcode{
 	mcbp.OpGetKQ:        mcbp.OpGetK,
 	mcbp.OpGetAndTouchQ: mcbp.OpGetAndTouch,

@@ -31,16 +31,18 @@ const auxThreads = 2
 // snapshots is the state of a bucket's snapshots that is not on disk. A snapshot is a file and a
 // manifest in the bucket's folder.
 type snapshots struct {
-	// read counts the bytes that were downloaded.
+	// read is the total number of snapshot bytes that the bucket has downloaded from other nodes.
 	read atomic.Uint64
 
-	// mu is held while the folder is changed, too.
+	// mu guards the fields below. It is also held while files are added to or removed from the
+	// bucket's snapshot folder.
 	mu sync.Mutex
 	// downloads holds the result of each download that was requested and not yet released. The
 	// result is errRunning until the download ends.
 	downloads map[uint16]*error
-	// writing counts the downloads that write a vbucket's snapshot, even if they were released. The
-	// snapshot doesn't exist until they end.
+	// writing counts, for each vbucket, the downloads that are currently writing its snapshot file.
+	// That includes downloads that continue after a RELEASE_SNAPSHOT. While the count is above 0, the
+	// vbucket is treated as having no snapshot.
 	writing map[uint16]int
 }
 
@@ -209,7 +211,8 @@ func (c *conn) getFragment(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusKeyNotFound)
 }
 
-// releaseSnapshot answers RELEASE_SNAPSHOT. A running download is forgotten, but continues.
+// releaseSnapshot answers RELEASE_SNAPSHOT, which deletes a vbucket's snapshot. A download that is
+// still running can't be cancelled: the node stops tracking its result, but the download continues.
 func (c *conn) releaseSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	b.snapshots.mu.Lock()
 	defer b.snapshots.mu.Unlock()
@@ -284,9 +287,12 @@ func readSnapshot(path string, vb uint16) (header, []*item, error) {
 	return c.header, items, err
 }
 
-// visibleVersion returns the newest version of a key, as far as clients can see it. With value
-// eviction, an engine expects all keys to be in memory, and so overlooks those that came in a
-// snapshot until it restarts. The caller holds mu.
+// visibleVersion returns the newest version of a key, or nil if there is none that clients can see.
+// The caller holds mu.
+//
+// It hides the versions up to seqno unknownUpTo, to reproduce a quirk of real engines. With value
+// eviction, an engine assumes that all keys are in memory. The keys of a copy that it has loaded
+// from a file snapshot are only on disk, so it overlooks them until it restarts.
 func (v *vbucket) visibleVersion(key string) *item {
 	if it := v.items.get(key); it != nil && it.seqno > v.unknownUpTo {
 		return it

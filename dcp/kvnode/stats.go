@@ -125,9 +125,9 @@ func (b *bucket) parseVBucket(word string) (*vbucket, mcbp.Status) {
 
 func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
 
-// checkpoint describes a copy's open checkpoint. The first one starts at the copy's high seqno when
-// it was read from disk or, if it was in the middle of a snapshot, at the end of its last complete
-// one.
+// checkpoint describes a copy's open checkpoint. After a copy is read from disk, its first
+// checkpoint starts at its high seqno. If the copy was in the middle of a snapshot, the checkpoint
+// starts at the end of the last complete snapshot instead.
 type checkpoint struct {
 	// closed counts the earlier checkpoints.
 	closed, start uint64
@@ -135,9 +135,10 @@ type checkpoint struct {
 
 func (c *checkpoint) beginAt(seqno uint64) { *c = checkpoint{closed: c.closed + 1, start: seqno} }
 
-// statCheckpoint only reports the seqno at which a copy's open checkpoint starts. An engine drops
-// a checkpoint once it is closed and on disk. This node closes one after [checkpointItems] changes,
-// and at some changes of collections.
+// statCheckpoint implements the checkpoint stat group. It reports a single value, the seqno at
+// which a copy's open checkpoint starts. Closed checkpoints are left out, as a real engine drops
+// them once they are on disk. This node considers a checkpoint closed after [checkpointItems]
+// changes, and at some changes of collections.
 func statCheckpoint(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	c := v.checkpoint
@@ -158,9 +159,10 @@ type vbucketStats struct {
 	cas                    uint64
 	documents, nonResident int
 	size                   int64
-	// end is the end of the snapshot being received; high if there is none.
+	// end is the end seqno of the snapshot that the copy is receiving. If it is not receiving one,
+	// end equals the high seqno.
 	end uint64
-	// diskStart and diskEnd are the snapshot that contains persisted.
+	// diskStart and diskEnd are the bounds of the snapshot that contains the newest seqno on disk.
 	diskStart, diskEnd uint64
 	// visible is the newest seqno that is not a prepare or abort.
 	visible, prepared, completed uint64
@@ -229,8 +231,9 @@ func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 	return perVBucket(statSeqno)(b, s, args)
 }
 
-// statSeqno reports, as the high seqno of a copy, the end of the snapshot that it is receiving. The
-// last received seqno is a separate statistic, which older engines lack.
+// statSeqno reports the seqnos of one copy. For a copy that is in the middle of receiving a
+// snapshot, high_seqno is the end of that snapshot, not the last seqno received. The last seqno
+// received is reported as abs_high_seqno, which engine 7.2 lacks.
 func statSeqno(v *vbucket, s stats, prefix string) {
 	st := v.stats()
 	if v.bucket.ephemeral { // vbucket-details and SEQNO_PERSISTENCE count memory as persisted, but this group doesn't
@@ -264,7 +267,8 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 		}
 		name := end.connection()
 		s.add("eq_dcpq:"+name.Name+":type", name.Role.String())
-		// of two connections with the same name, the older is closed before the newer is opened
+		// No connection is ever reported as about to be disconnected: when a name is reused, the old
+		// connection is closed before the new one is opened.
 		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false")
 		s.addUint("eq_dcpq:"+name.Name+":num_streams", uint64(end.streamCount()))
 		if p, ok := end.(*producer); ok {
@@ -603,7 +607,8 @@ func statFailovers(v *vbucket, s stats, prefix string) {
 	}
 }
 
-// statScopeDetails is [statCollectionDetails] for scopes. Engines also put a colon after "name".
+// statScopeDetails is like [statCollectionDetails], but reports scopes. The key for a scope's name
+// ends in "name:", with a trailing colon, as it does in real engines.
 func statScopeDetails(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	open := v.open()
@@ -645,8 +650,9 @@ func statDigest(v *vbucket, s stats, prefix string) {
 	s.add(prefix+":digest", digest(entries))
 }
 
-// digest is the lane-wise sum of the SHA-256 hashes of the live documents, so that their order does
-// not matter.
+// digest returns a hash of the live documents that does not depend on their order. It splits each
+// document's SHA-256 hash into four 64-bit words, and sums the first words, the second words and so
+// on separately.
 func digest(entries []entry) string {
 	var lanes [4]uint64
 	h := sha256.New()

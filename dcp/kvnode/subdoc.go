@@ -78,8 +78,9 @@ func (c *conn) singlePathResponse(f mcbp.Frame, d *openDocument, path *subdocPat
 	return p
 }
 
-// maxParts limits the size of an answer, because several paths can select the same part of a
-// document.
+// maxParts is the maximum size, in bytes, of the answer to a sub-document lookup with several
+// paths. The answer could otherwise be many times larger than the document, because each path can
+// select the same large part of it.
 const maxParts = 3 * maxValue
 
 // multiPathResponse answers with a status and a value for each path.
@@ -178,7 +179,8 @@ func (p *subdocPath) has(f mcbp.SubdocPathFlags) bool { return p.flags&f != 0 }
 type subdocRule struct {
 	flags         mcbp.SubdocPathFlags
 	documentFlags mcbp.SubdocFlags
-	// changes marks a mutation. A request cannot mix mutations with lookups.
+	// changes means that the command is a mutation; a request cannot mix mutations with lookups.
+	// value means that the command requires a value, which other commands must not have.
 	changes, value, pathMayBeEmpty bool
 }
 
@@ -435,8 +437,8 @@ type openDocument struct {
 	body            []byte
 	// json means that the body is JSON, so that paths can refer to its parts.
 	json bool
-	// xattrsChanged means that section is out of date. removed means that the document
-	// is to be deleted.
+	// xattrsChanged means that the field xattrs has been modified, so that the encoded form in the
+	// field section is out of date. removed means that the document is to be deleted.
 	xattrsChanged, removed bool
 	macros                 []macro
 	// uuid and now are for virtual attributes.
@@ -453,7 +455,8 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	}
 	return &openDocument{
 		it: it, section: section, xattrs: subdoc.XattrObject(section), body: body, uuid: uuid, now: now,
-		// Old versions have the datatype that their client declared.
+		// Check the body too: a document that was stored with the datatype that its client declared, as
+		// old ones were, may be JSON without having the flag.
 		json: it.datatype&mcbp.DatatypeJSON != 0 || isJSON(body),
 	}, mcbp.StatusSuccess
 }
@@ -586,8 +589,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		// Engines only treat the change as a plain deletion if the document had extended attributes
-		// and none remain.
+		// Until traffic is enabled, plain deletions are allowed but other changes are not. Real engines
+		// only count a sub-document change as a plain deletion if the document had extended attributes
+		// and its tombstone keeps none.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
 		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)
@@ -698,7 +702,9 @@ func (d *openDocument) change(p *subdocPath, r *subdocRequest) (result []byte, s
 
 func (d *openDocument) setBody(body []byte) { d.body, d.json = body, isJSON(body) }
 
-// answersDeleted reports whether the document was and stays deleted, which has a status of its own.
+// answersDeleted reports whether the document was already deleted and request r does not revive it.
+// A successful change of such a document is answered with a special status,
+// [mcbp.StatusSubdocSuccessDeleted].
 func (d *openDocument) answersDeleted(r *subdocRequest) bool {
 	return d.it.deleted && !r.has(mcbp.SubdocRevive)
 }
@@ -776,8 +782,9 @@ func (c *conn) subdocMutationResponse(r *subdocRequest, deleted bool, p *mcbp.Pa
 	return p
 }
 
-// inherit copies the extended attributes of old to a client's new version, because clients that
-// store whole documents are unaware of them. A deletion keeps the system attributes.
+// inherit copies the extended attributes of the version old into this item, a client's new version
+// of the same document. Clients that store whole documents are unaware of the attributes, and would
+// otherwise erase them. If the new version is a deletion, it only gets the system attributes.
 func (it *item) inherit(old *item) mcbp.Status {
 	if it.deleted {
 		it.value, it.datatype = old.tombstoneValue()
@@ -912,7 +919,9 @@ func (d *openDocument) xattrValue(p *subdocPath, r *subdocRequest) ([]byte, mcbp
 	}
 }
 
-// reserve returns the placeholder for the macro name: a JSON string of the given length.
+// reserve returns the placeholder that stands in for the named macro until its value is known. The
+// placeholder is a JSON string with length characters between the quotes, and occurs nowhere else
+// in the attributes or in the values of request r.
 func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte {
 	for _, m := range d.macros {
 		if m.name == name {

@@ -578,8 +578,8 @@ func (of *observedFrame) connection() Strike {
 // having fired.
 type EndStream struct {
 	Reason mcbp.EndReason
-	// Before sends the STREAM_END before the frame. If the frame belongs to the stream, the frame
-	// is then not sent at all.
+	// Before makes the STREAM_END precede the matching frame instead of following it. If that frame
+	// is a message of the ended stream, it is then not sent at all.
 	Before bool
 }
 

@@ -62,8 +62,9 @@ type Plan struct {
 	// nodes maps each link to the nodes at its two ends.
 	nodes map[link]*ends
 	stale staleEnds
-	// issued is a bit set, indexed by nnnn, of the opaques of the form ff nnnn ff that managers
-	// have used.
+	// issued records which opaques managers have used, so that makeUp can invent an unused one. A
+	// manager's opaque consists of the byte 0xff, a 16-bit number, and another 0xff. issued has one
+	// bit for each such number.
 	issued [1 << 16 / 64]uint64
 }
 
@@ -131,8 +132,8 @@ func (p *Plan) Record() (Record, bool) {
 // strikes reports whether the plan applies to vb.
 func (p *Plan) strikes(vb uint16) bool { return p.opts.VB < 0 || int(vb) == p.opts.VB }
 
-// fits reports whether the setup of s, with these flags, may be chosen as the target. The caller
-// holds mu.
+// fits reports whether the plan may inject its fault into an ADD_STREAM for s with these flags. The
+// caller holds mu.
 func (p *Plan) fits(s stream, flags uint32) bool {
 	if !p.armed || p.fired || p.target != nil || !p.strikes(s.vb) {
 		return false
@@ -144,7 +145,8 @@ func (p *Plan) fits(s stream, flags uint32) bool {
 	return takeover && p.stale.keeps(s)
 }
 
-// strike records that the fault is now firing on the target. The caller holds mu.
+// strike records and logs that the fault is now being injected into the chosen stream, p.target.
+// The caller holds mu.
 func (p *Plan) strike(node string, streamOpaque mcbp.Opaque, requested bool, madeUp mcbp.Opaque) {
 	s := p.target.stream
 	p.fired = true
@@ -317,7 +319,8 @@ func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	}
 }
 
-// addStream chooses the target, and fires the fault at once if it only involves the consumer.
+// addStream handles an incoming ADD_STREAM, and chooses it as the target of the plan's fault if it
+// qualifies. If the fault only involves the consumer, addStream injects it at once.
 func (i *interceptor) addStream(s stream, f mcbp.Frame) kvnode.Action {
 	p := i.plan
 	p.note(f.Opaque())
@@ -345,7 +348,9 @@ func (i *interceptor) strikeUnrequested() {
 	i.plan.strike(i.node, mcbp.Opaque{}, false, mcbp.Opaque{})
 }
 
-// handleStreamRequested handles, at the producer, the STREAM_REQ that follows an ADD_STREAM.
+// handleStreamRequested is called when a producer receives a STREAM_REQ. It records the stream's
+// opaque if the plan has chosen this stream for its fault, and injects the faults that happen at
+// this point: [DropProducer] and [StaleStreamEnd].
 func (i *interceptor) handleStreamRequested(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	chosen := p.target != nil && p.target.stream == s && !p.fired
@@ -369,7 +374,9 @@ func (i *interceptor) handleStreamRequested(s stream, opaque mcbp.Opaque) kvnode
 	return kvnode.Action{Send: []mcbp.Frame{end.Append(nil)}}
 }
 
-// answeringRequest ends the target's stream right after it was accepted.
+// answeringRequest is called when a producer is about to answer a STREAM_REQ. For [EarlyStreamEnd]
+// and [LateAnswer], it makes the producer end the stream that was chosen for the fault right after
+// accepting it.
 func (i *interceptor) answeringRequest(s stream, f mcbp.Frame) kvnode.Action {
 	p := i.plan
 	early := p.opts.Kind == EarlyStreamEnd || p.opts.Kind == LateAnswer
@@ -379,8 +386,10 @@ func (i *interceptor) answeringRequest(s stream, f mcbp.Frame) kvnode.Action {
 	return kvnode.Action{End: true, Reason: mcbp.EndStateChanged}
 }
 
-// endingStream handles an outgoing STREAM_END. It fires the fault if the stream is the target's, or
-// holds back the frame if the stream was closed.
+// endingStream is called when a producer is about to send a STREAM_END. For [EarlyStreamEnd] and
+// [LateAnswer], the end of the chosen stream is the fault, so endingStream records that the fault
+// has fired. For [StaleStreamEnd], it drops the STREAM_END of a closed stream, which [staleEnds]
+// replaces with a delayed one.
 func (i *interceptor) endingStream(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	switch p.opts.Kind {
@@ -403,8 +412,10 @@ func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	}
 }
 
-// answeringAdd holds, drops or fakes the answer to the target's ADD_STREAM. If the ADD_STREAM
-// failed for an unrelated reason, the plan waits for the next ADD_STREAM.
+// answeringAdd is called when a consumer is about to answer an ADD_STREAM. If the plan has chosen
+// that ADD_STREAM for its fault, the answer is dropped, held back or falsified, depending on the
+// kind of fault. An answer that reports a failure is left alone, and the plan waits for the next
+// ADD_STREAM.
 func (i *interceptor) answeringAdd(s stream, f mcbp.Frame) kvnode.Action {
 	p := i.plan
 	t := p.target
@@ -434,7 +445,8 @@ func (i *interceptor) answeringAdd(s stream, f mcbp.Frame) kvnode.Action {
 	return kvnode.Action{}
 }
 
-// handleStreamEnded releases the late answer once its stream has ended.
+// handleStreamEnded is called when a consumer receives a STREAM_END. For [LateAnswer], it now sends
+// the answer to that stream's ADD_STREAM, which was held back until then.
 func (i *interceptor) handleStreamEnded(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	t := p.target
@@ -445,15 +457,19 @@ func (i *interceptor) handleStreamEnded(s stream, opaque mcbp.Opaque) kvnode.Act
 	return kvnode.Action{Send: []mcbp.Frame{t.answer}}
 }
 
-// staleEnds holds back the STREAM_ENDs of closed streams, and releases each when the vbucket's next
-// stream is requested on the same connection. A producer sends its STREAM_END some time after it
-// answers the close, possibly after the release. To make that timing irrelevant, staleEnds always
-// drops the producer's own frame and releases a newly built one.
+// staleEnds delays the STREAM_END of a closed stream until the vbucket's next stream is requested
+// on the same connection.
+//
+// It can't simply hold the producer's frame until then. The producer sends its STREAM_END some time
+// after it answers the CLOSE_STREAM, possibly even after the next request. So staleEnds always
+// drops the producer's frame, whenever it comes, and builds an equivalent one to send at the right
+// moment.
 type staleEnds struct {
 	// opaques holds the opaque of each vbucket's most recently requested stream.
 	opaques map[stream]mcbp.Opaque
 	kept    map[stream]mcbp.Opaque
-	// due is the set of STREAM_ENDs that were released before the producer sent its own frame.
+	// due is the set of STREAM_ENDs that the producer has yet to send for closed streams. Each must
+	// be dropped when it comes, even if its replacement has already been sent.
 	due map[dueEnd]struct{}
 }
 
@@ -489,14 +505,16 @@ func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.Stream
 	return mcbp.StreamEnd{VBucket: s.vb, Opaque: old, Reason: mcbp.EndClosed}, kept
 }
 
-// ending reports whether a STREAM_END that the producer is about to send is, or was, held back.
+// ending is called when the producer is about to send a STREAM_END. It reports whether the frame
+// must be dropped, because staleEnds sends, or has already sent, a replacement for it.
 func (e *staleEnds) ending(s stream, opaque mcbp.Opaque) bool {
 	_, due := e.due[dueEnd{s, opaque}]
 	delete(e.due, dueEnd{s, opaque})
 	return due
 }
 
-// forget drops everything about a link whose connection was opened again.
+// forget discards all state about the streams of l. It is called when l's connection is opened
+// again, which ends those streams.
 func (e *staleEnds) forget(l link) {
 	for s := range e.opaques {
 		if s.link == l {

@@ -201,8 +201,9 @@ func (s *Script) retire(f *Fault) {
 	s.rules.Store(&ruleset{kept})
 }
 
-// retireIfExhausted retires f if it cannot fire again, so that it no longer adds overhead. The
-// caller holds mu.
+// retireIfExhausted removes f from the script's active rules if it cannot fire again, so that it no
+// longer adds overhead. A [Hold] stays until it has seen enough frames to release all those that it
+// blocked. The caller holds mu.
 func (s *Script) retireIfExhausted(f *Fault) {
 	_, watches := f.rule.Do.(Hold)
 	if f.rule.Times > 0 && f.struck >= f.rule.Times && (!watches || f.passed >= f.struck) {
@@ -243,8 +244,9 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	return t
 }
 
-// strike decides whether the fault fires for a matching frame, and records r if so. It returns how
-// many times the fault has now fired, or 0 if the frame passes.
+// strike is called for each frame that matches the rule, and decides whether the fault fires. If it
+// does, strike adds r to the script's records, and returns how many times the fault has now fired.
+// Otherwise it returns 0.
 func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()

@@ -23,7 +23,8 @@ func newTap(script *Script, s *kvnode.Session) *tap {
 	return t
 }
 
-// table returns the current rules for this connection.
+// table returns the lookup table of the rules that apply to this connection. It rebuilds the table
+// if the script's rules or the connection's identity have changed.
 func (t *tap) table() *table {
 	of, who := t.script.rules.Load(), t.who.Load()
 	cached := t.cache.Load()
@@ -195,7 +196,8 @@ type table struct {
 	// directions in which no frame must be inspected.
 	wants [2][256]bool
 	idle  [2]bool
-	// stale means that a StaleOpaque rule needs earlier opaques to be remembered.
+	// stale means that one of the rules is a [StaleOpaque], so the tap must remember the opaques of
+	// earlier frames.
 	stale bool
 	// watched means that a Hold waits for passing frames.
 	watched bool
@@ -258,7 +260,9 @@ type observedFrame struct {
 	frame mcbp.Frame
 	// vb is -1 if the frame has no vbucket, or it is unknown.
 	vb int
-	// before is the opaque of the previous frame of the same kind and vbucket.
+	// before is the outdated opaque that [StaleOpaque] would put into this frame: the latest one that
+	// differs from the frame's own, among the frames of the same [opaqueKind]. It is valid only if
+	// hasBefore is set.
 	before    mcbp.Opaque
 	hasBefore bool
 	// firings is how many times the fault has fired, including this time.
@@ -316,8 +320,9 @@ func (t *table) notifyPassed(of *observedFrame) {
 	}
 }
 
-// expectsAnswer reports whether requests of this kind normally have answers; the others need not be
-// remembered.
+// expectsAnswer reports whether a request with this opcode normally gets an answer. The tap
+// remembers such requests, to find out which vbucket an answer refers to. It need not remember the
+// others.
 func expectsAnswer(op mcbp.Opcode) bool {
 	switch op {
 	case mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration, mcbp.OpDCPStreamEnd,
@@ -355,12 +360,14 @@ const (
 
 // frameHistory is the state from earlier frames that is needed to match the next one.
 type frameHistory struct {
-	// filters means that there are muted requests or ended streams.
+	// filters means that some outgoing frames may have to be suppressed: the answers to muted
+	// requests, or the messages of streams that a rule has ended.
 	filters atomic.Bool
 
 	mu sync.Mutex
-	// requests maps unanswered requests to their vbuckets. When it reaches half its size limit, it
-	// is moved to older, whose previous entries are dropped. No request is in both maps.
+	// requests and older map unanswered requests to their vbuckets. New entries go into requests.
+	// When that map reaches half of maxRequests, it replaces older and a new map is started, so that
+	// the oldest entries are forgotten. No request is in both maps.
 	requests, older map[request]int
 	kinds           map[opaqueKind]opaques
 	mutes           map[request]struct{}
@@ -374,8 +381,9 @@ type request struct {
 	opaque mcbp.Opaque
 }
 
-// opaqueKind is a set of frames that share a history of opaques: the messages of all streams of a
-// vbucket, together with its STREAM_REQs; or all frames of an opcode.
+// opaqueKind identifies a group of frames within which [StaleOpaque] looks for an earlier opaque.
+// The STREAM_REQs and stream messages of one vbucket form a group. All other frames are grouped by
+// opcode, by direction, and by whether they are answers.
 type opaqueKind struct {
 	way    Direction
 	op     mcbp.Opcode

@@ -35,9 +35,10 @@ const (
 	stateKey    = "state"
 	headerKey   = "header"
 	manifestKey = "manifest"
-	// oldCleanKey is the key under which releases that predate State store their clean-shutdown
-	// marker. Those releases ignore our marker, and assume an unclean stop. If their marker is
-	// present, the list of vbuckets may be outdated.
+	// oldCleanKey is the key under which old releases, which predate [State], record a clean
+	// shutdown. Those releases don't read State, so they treat a clean shutdown by a newer release as
+	// unclean. They don't update State either. So if this key is present, the list of vbuckets in
+	// State may be outdated.
 	oldCleanKey = "clean"
 )
 
@@ -146,8 +147,9 @@ func (d *Dir) Open(path string, settings any) (f *File, err error) {
 // Path is the file's name.
 func (f *File) Path() string { return f.path }
 
-// Reopen closes the file and opens it again. The file must have been read completely before it is
-// opened for writing.
+// Reopen closes the file and opens it again. Before reopening it for writing, the caller must have
+// read the whole file, because bbolt could otherwise crash the process on a damaged page; see
+// [openFile].
 func (f *File) Reopen(readOnly bool) error {
 	err := f.Close()
 	if err == nil {
@@ -273,7 +275,8 @@ type Change struct {
 	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's
 	// existing data.
 	Drop, Fresh bool
-	// Empty lists the key prefixes of the collections whose items must all be deleted.
+	// Empty lists the collections whose items must all be deleted. Each collection is given as its
+	// encoded id, with which its keys begin.
 	Empty []string
 	// Remove lists the documents to delete. Settle lists the keys whose prepare or abort marker
 	// must be deleted; writing a document also settles its key.
@@ -366,7 +369,8 @@ var placeNames = [placeCount][]byte{
 // defaultCollection is the id of the default collection, encoded as a key prefix.
 const defaultCollection = "\x00"
 
-// placeOf returns where an item is stored, and under which key.
+// placeOf returns the bbolt bucket in which an item is stored, and the item's key in that bucket.
+// mark means that the item is a prepare or abort marker rather than a document.
 func placeOf(key string, mark bool) (p place, stored []byte) {
 	plain, ofDefault := strings.CutPrefix(key, defaultCollection)
 	if !ofDefault {
@@ -378,7 +382,8 @@ func placeOf(key string, mark bool) (p place, stored []byte) {
 	return p, []byte(plain)
 }
 
-// prefix returns the prefix that is left out of the keys in this place.
+// prefix returns the collection id that is omitted from the keys stored in the bbolt bucket p. Only
+// the default collection's id is omitted, so the result is "" for the buckets of other collections.
 func (p place) prefix() string {
 	if p == docsPlace || p == preparesPlace {
 		return defaultCollection
@@ -386,17 +391,18 @@ func (p place) prefix() string {
 	return ""
 }
 
-// vbucketPlaces holds the places of a vbucket during a transaction. Most vbuckets have only the
-// first place; the others are created on demand.
+// vbucketPlaces caches, for one transaction, the bbolt buckets that hold a vbucket's items (see
+// [place]). Most vbuckets have only the one for documents of the default collection. The others are
+// created on demand.
 type vbucketPlaces struct {
 	vb     *bbolt.Bucket
 	opened [placeCount]*bbolt.Bucket
 	looked [placeCount]bool
 }
 
-// pageFill is the fraction of a page that remains used when the page is split. Keys arrive in any
-// order, usually in large batches. A lower value would make the file a quarter larger after a bulk
-// load; a higher one would cause too many splits later.
+// pageFill is how full bbolt leaves a page when it splits the page. The value is a compromise for
+// keys that arrive in any order, usually in large batches. A lower value would make the file a
+// quarter larger after a bulk load; a higher one would cause too many splits later.
 const pageFill = 0.75
 
 // find returns the bbolt bucket for p, or nil if it does not exist.
@@ -431,7 +437,9 @@ func (vp *vbucketPlaces) remove(key string, mark bool) error {
 	return nil
 }
 
-// empty removes everything in a collection. The default collection has places of its own.
+// empty deletes all documents, prepares and abort markers of a collection. The default collection
+// has bbolt buckets to itself, with keys that lack the collection id. Its prefix is therefore
+// empty, and matches every key there.
 func (vp *vbucketPlaces) empty(collection string) error {
 	for _, mark := range []bool{false, true} {
 		p, prefix := placeOf(collection, mark)

@@ -18,8 +18,9 @@ import (
 // good file; [Dir.Finish] tidies up.
 
 const (
-	// unfinishedSuffix marks a file that is being created. It ensures that a damaged file is never
-	// mistaken for a half-created one and deleted.
+	// unfinishedSuffix marks a file that is still being created, and is deleted if its creation is
+	// interrupted. Because such a file is recognised by its name rather than its content, a damaged
+	// file is never mistaken for one and deleted.
 	unfinishedSuffix = ".unfinished"
 	// replacementSuffix marks a file that will replace a damaged one.
 	replacementSuffix = ".replacement"

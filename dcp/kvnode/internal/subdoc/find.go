@@ -8,8 +8,8 @@ import (
 
 // place is the location in a document that a path resolves to.
 type place struct {
-	// missing are the path steps that don't exist in the document; it is empty if the
-	// path names a value.
+	// missing holds the steps at the end of the path that don't exist in the document. It is empty if
+	// the whole path exists.
 	missing []step
 	// start and end enclose the value. If steps are missing, they enclose the innermost container
 	// that exists.
@@ -17,13 +17,15 @@ type place struct {
 	// entry is the offset at which the value's entry in its container begins. In an object, that is
 	// the offset of the key.
 	entry int
-	// entries is the number of entries before the value or, if steps are missing, in the container.
+	// entries is the number of entries that precede the value in its container. If steps are missing,
+	// it is the number of all entries in the innermost container that exists.
 	entries int
 }
 
 func (p place) exists() bool { return len(p.missing) == 0 }
 
-// find resolves steps in doc, stopping at the first step that does not exist.
+// find follows a path's steps through doc, and returns the location that they lead to. If a step
+// does not exist, find stops there, and the result lists the steps that are missing.
 func find(doc []byte, steps []step) (place, mcbp.Status) {
 	p := place{start: skipSpace(doc, 0)}
 	if p.start == len(doc) || doc[p.start] == '"' { // a string alone is not JSON enough for real engines either

@@ -45,7 +45,8 @@ func Mutate(op mcbp.Opcode, doc []byte, path string, value []byte, create bool) 
 	return changed, nil, status
 }
 
-// mutation is a change of a document at a place.
+// mutation is a change to a document at one path. The embedded place is the location in doc that
+// the path leads to.
 type mutation struct {
 	doc, value []byte
 	create     bool
@@ -88,9 +89,11 @@ func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	return status
 }
 
-// fits checks that value is valid JSON when placed between before and after, and is nested at most
-// levels deep. As in real engines, value may thus be several comma-separated values or, in an
-// object, include further entries.
+// fits checks that the concatenation of before, value and after is valid JSON, and that the nesting
+// depth of value does not exceed levels.
+//
+// As in real engines, value need not be valid JSON by itself. It may be several comma-separated
+// values or, inside an object, a value followed by further entries.
 func fits(before string, value []byte, after string, levels int) mcbp.Status {
 	container := slices.Concat([]byte(before), value, []byte(after))
 	if skipSpace(value, 0) == len(value) || !json.Valid(container) {
