@@ -72,9 +72,11 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 // the configuration, Reconfigure changes nothing.
 //
 // New credentials and certificates, and the fields Mechanisms and AllowPlainAuth, apply to new
-// connections. The result restart lists the changed fields that only take effect with the next
-// [OpenAgent]. The fields Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission,
-// Expiries, Dial and LookupHost are ignored.
+// connections. Some other fields only take effect with the next [OpenAgent]. Reconfigure returns
+// the names of those that have changed.
+//
+// The fields Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Expiries, Dial and
+// LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
 		return nil, a.closedError()
@@ -118,13 +120,13 @@ func (a *Agent) HandOver(ctx context.Context) error { return a.HandOverWith(ctx,
 
 // HandOverOptions are the options of [Agent.HandOverWith].
 type HandOverOptions struct {
-	// AskPermission turns the call into a request for permission to stop. The caller promises to
-	// stop the engine only if the call returns no error.
+	// AskPermission makes the handover a request for permission to stop the engine. The caller
+	// promises to stop the engine only if [Agent.HandOverWith] returns no error.
 	//
-	// The call then waits until the cluster is [Settled], and no other machine has a problem with
-	// its node, disk, agent, manager or member of etcd. While it waits, it moves no vbuckets and
-	// delays no other work. It only succeeds once the other nodes have all of this node's writes on
-	// disk.
+	// The handover doesn't begin until the cluster is [Settled] and all other machines are healthy:
+	// none may have a problem with its node, disk, agent, manager or etcd member. Until then, the
+	// request moves no vbuckets and delays no other work. The call only succeeds once the other nodes
+	// have all of this node's writes on disk.
 	//
 	// If a problem arises during the handover, the call fails. The node then gets its actives back,
 	// but only once all other nodes of the bucket are up.

@@ -67,15 +67,18 @@ type Cluster struct {
 	// are unregistered.
 	processes atomic.Pointer[metrics.Collector]
 
-	// config contains no credentials; they are only kept in the directory of members.
+	// config is the configuration with its credentials removed. Only the field members keeps the
+	// credentials.
 	config *Config
 	limits *Limits
 	log    *slog.Logger
 	system *actors.System
 	store  catalog.SettlingStore
-	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
+	// actorSystem is the Proto.Actor system that the program can see. It is nil until the program has
+	// either configured one or called [Cluster.ActorSystem].
 	actorSystem atomic.Pointer[actor.ActorSystem]
-	// rollbackWarning is nil until this manager locks a release out of the store.
+	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is nil until this
+	// manager raises the store's format, so that an older release can no longer open the store.
 	rollbackWarning atomic.Pointer[string]
 
 	// events is the bus on which the cluster's components publish. subscribers carries copies of
@@ -207,7 +210,8 @@ func (c *Cluster) handleAgentChanged(peer remote.Peer) {
 	}
 }
 
-// handleNodeReturn cancels the backoff of all attempts to reach a node.
+// handleNodeReturn is called when a node is reachable again. It makes everything that is waiting to
+// reconnect to the node retry at once.
 func (c *Cluster) handleNodeReturn(node string) {
 	c.connections.Returned(node)
 	c.router.Returned(node)
@@ -275,8 +279,9 @@ func (c *Cluster) load(ctx context.Context) error {
 	return nil
 }
 
-// takeTerm starts a leadership term if any node has an agent. It also reads the store's
-// generation, which every cluster needs.
+// takeTerm acquires a new leadership term, which the manager needs in order to command agents. It
+// skips that if no node has an agent. In either case it also loads the store's generation, the
+// number that increases when the store is restored.
 func (c *Cluster) takeTerm(ctx context.Context) error {
 	if len(c.members.WithAgents()) > 0 {
 		if err := c.leadership.Take(ctx); err != nil {
@@ -351,8 +356,9 @@ func (c *Cluster) registerMetrics(ctx context.Context) error {
 	return nil
 }
 
-// unregisterMetrics unregisters the metrics, but only once: later, their names may belong to the
-// next cluster.
+// unregisterMetrics unregisters the cluster's metrics. Any call after the first does nothing,
+// because another cluster may have registered metrics of the same names by then, and would lose
+// them.
 func (c *Cluster) unregisterMetrics() {
 	if processes := c.processes.Swap(nil); processes != nil {
 		c.config.Metrics.Unregister(processes)
@@ -438,8 +444,9 @@ func (c *Cluster) ActorSystem() *actor.ActorSystem {
 	return c.actorSystem.Load()
 }
 
-// announce puts an agent's event on the EventStream, unless that agent runs in the same Proto.Actor
-// system and has done so itself.
+// announce publishes an agent's replication event on the EventStream of the program's Proto.Actor
+// system. If the agent runs in that same system, it has published the event there itself, so
+// announce does nothing.
 func (c *Cluster) announce(instance string, e dcp.Event) {
 	if system := c.actorSystem.Load(); system != nil {
 		if _, shared := system.ProcessRegistry.GetLocal(wire.InstanceID(instance)); !shared {

@@ -155,10 +155,10 @@ type AdoptOption func(*adoption)
 // newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
-// AdoptAfterDisaster declares that the nodes in [AdoptWithout] may have kept running the cluster
-// after the store was last written, so that the remaining nodes may lack writes that were
-// acknowledged there. The manager then counts no replica as in sync until it has caught up again,
-// and reports a [PossibleLoss] for all vbuckets.
+// AdoptAfterDisaster tells [Cluster.Adopt] that the nodes in [AdoptWithout] may have gone on
+// serving clients after the store was last written. The surviving nodes may then lack writes that
+// those nodes have acknowledged. So the manager reports a [PossibleLoss] for all vbuckets, and
+// counts no replica as in sync until that replica has caught up again.
 func AdoptAfterDisaster() AdoptOption { return func(a *adoption) { a.disaster = true } }
 
 // adoption holds the settings from a call's [AdoptOption] arguments.
@@ -167,9 +167,10 @@ type adoption struct {
 	disaster bool
 }
 
-// Adopt replaces a bucket's entry in the store with the newest map that the bucket's nodes hand out
-// to clients. Use it when the store is outdated or has been lost. Any member could have the newest
-// map, so all members have to answer, except those in [AdoptWithout].
+// Adopt updates the store from the nodes. Each node has a map of the bucket, which it hands out to
+// clients, and Adopt replaces the bucket's entry in the store with the newest of those maps. Use it
+// when the store is outdated or has been lost. Any member could have the newest map, so all members
+// have to answer, except those passed to [AdoptWithout].
 //
 // Adopt also marks the members' KV engines as belonging to this cluster. Any other manager stops
 // using those engines as soon as it notices the mark. Like [Cluster.RemoveNode], Adopt fails while

@@ -92,8 +92,9 @@ func (c *Cluster) do(ctx context.Context, call func(context.Context) error) erro
 }
 
 // change is like [Cluster.do], for a call that skips its write to the store if the requested state
-// is already in effect. Skipping the write is only safe if the store really has that state. So
-// change first settles any earlier write whose outcome is unknown.
+// is already in effect. Skipping the write is only safe if the store really has that state, but an
+// earlier write may have changed the store although it returned an error. So before it runs the
+// call, change makes sure that such writes have no effect.
 func (c *Cluster) change(ctx context.Context, call func(context.Context) error) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if err := c.store.Settle(ctx); err != nil {

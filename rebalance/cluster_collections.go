@@ -45,10 +45,13 @@ func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collectio
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.Create(collection.Name, collection.MaxTTL) })
 }
 
-// EditCollection sets the maximum TTL of a collection. It fails with [ErrInvalidSetting] if copies
-// that are built later would expire documents too early. For example, a collection can't return to
-// its original maximum TTL after it has had a higher one. If the bucket or the collection doesn't
+// EditCollection sets the maximum TTL of a collection. If the bucket or the collection doesn't
 // exist, the error wraps store.ErrNotFound. Since 1.1.
+//
+// It fails with [ErrInvalidSetting] if the change would make documents expire too early in copies
+// that are built later. For example, a collection can't return to its original maximum TTL after it
+// has had a higher one. A new copy would apply the original limit even to the documents that were
+// written under the higher one.
 func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.SetMaxTTL(collection.Name, collection.MaxTTL) })
 }

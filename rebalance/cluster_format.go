@@ -21,7 +21,9 @@ func (c *Cluster) RollbackWarning() string {
 	return ""
 }
 
-// watchFormat must be called before the cluster starts, which may already raise the format.
+// watchFormat arranges for a warning to be logged, and kept for [Cluster.RollbackWarning], whenever
+// this manager raises the store's format. Call it before the cluster starts, because starting may
+// already raise the format.
 func (c *Cluster) watchFormat(ctx context.Context) error {
 	isNew, err := store.Untouched(ctx, c.store)
 	if err != nil {

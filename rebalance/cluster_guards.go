@@ -16,12 +16,15 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// When a member's address changes, the manager demotes the engine at the former address, so that it
-// stops serving clients. A configuration that is outdated, or meant for another cluster, could
-// therefore take a working cluster offline. This file checks a configuration before it is stored.
+// This file checks a configuration before it is stored, because a wrong one can do harm. When a
+// member's address changes, the manager makes the engine at the former address stop serving
+// clients. So a configuration that is outdated, or meant for another cluster, could take a working
+// cluster offline.
 
-// openStore opens the buckets in config.Store, and fails if the configuration and the store don't
-// belong together. With NodesOnlySeed, it clears config.Nodes unless the store is new.
+// openStore opens the bucket documents in config.Store. It fails if the configuration seems to be
+// meant for another cluster, or changes the address of an engine that is still running. If
+// config.NodesOnlySeed is set and the store isn't new, openStore clears config.Nodes, so that those
+// nodes are ignored.
 func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	if config.Name != "" && len(config.Nodes) > 0 { // otherwise the caller may only be renaming the cluster, or adding nodes
 		if err := nodes.CheckOwner(ctx, config.Store, config.Name, config.Nodes); err != nil {
@@ -41,23 +44,27 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	return documents, checkNewAddresses(ctx, *config, documents)
 }
 
-// owner tracks whether the store is proved to belong to the caller's cluster. [Cluster.Reconcile]
-// takes no step without that proof. [Open] can't insist on the proof, because all the nodes in a
-// standby's configuration may have been replaced by the time that it leads.
+// owner tracks whether there is proof that the store belongs to the cluster that the caller means
+// to manage. [Cluster.Reconcile] changes nothing without that proof.
+//
+// [Open] can't insist on the proof. By the time that a standby becomes the leader, all the nodes in
+// its configuration may have been replaced, so that the configuration no longer matches the right
+// store.
 type owner struct {
 	isProved   bool
 	configured []Node
-	// refused is the last list of wanted nodes in which no node turned out to have the store's
-	// data. Looking for the data creates buckets on those nodes, so the same list isn't checked
-	// again before the time in the field retry.
+	// refused is the last list of wanted nodes that failed to prove the ownership, because none of
+	// those nodes had data of the store's buckets. That check has a side effect: it creates the
+	// buckets on the nodes. So the same list isn't checked again until the time in the field retry.
 	refused []Node
 	retry   time.Time
 }
 
 const ownerRetryInterval = 30 * time.Second
 
-// ownerOf checks whether the configured name proves that the store is the caller's. It must be
-// called before the configuration is stored, because the stored name would then always match.
+// ownerOf returns the initial [owner]. The ownership counts as proved if config.Name matches the
+// cluster name in the store, or if the store doesn't describe a cluster yet. Call ownerOf before
+// the configuration is written to the store, because the two names always match afterwards.
 func ownerOf(ctx context.Context, config Config) (owner, error) {
 	err := nodes.CheckOwner(ctx, config.Store, config.Name, nil)
 	if errors.Is(err, ErrForeignStore) {
@@ -66,8 +73,12 @@ func ownerOf(ctx context.Context, config Config) (owner, error) {
 	return owner{isProved: true}, err
 }
 
-// proveOwner sets c.owner.isProved if it can, and otherwise returns what [Cluster.Reconcile] should
-// report. Node names are no proof, because many clusters have a "kv-0".
+// proveOwner looks for proof that the store belongs to the caller's cluster: a configured or wanted
+// node has the address of a member, or a wanted node has data of the store's buckets. A matching
+// node name is no proof, because many clusters have a "kv-0".
+//
+// If proveOwner finds proof, it sets c.owner.isProved. Otherwise it returns the result that
+// [Cluster.Reconcile] should report.
 func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconciliation, err error) {
 	o := c.owner
 	if o.isProved, err = c.hasMemberAt(ctx, slices.Concat(o.configured, wanted)); o.isProved || err != nil {
@@ -95,9 +106,12 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 	return result, nil
 }
 
-// hasMemberAt reports whether a member has the address of one of the given nodes. It ignores
-// members that no bucket uses and that come from the configuration. [Open] may just have added
-// those members, so their addresses prove nothing.
+// hasMemberAt reports whether a member has the address of one of the given nodes, which is evidence
+// that the store belongs to the caller's cluster.
+//
+// It ignores a member that comes from the configuration and isn't used by any bucket. [Open] may
+// just have copied that member from the configuration into the store, so its address would match in
+// any store.
 func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {
@@ -121,7 +135,8 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	moves := map[Node]string{}
 	for _, member := range doc.Members {
 		i := slices.IndexFunc(changed, func(n Node) bool { return n.Name == member.Name })
-		// If members swap addresses, the janitor tells their engines apart by their copies.
+		// Skip a member whose old address goes to another member, as when two members swap addresses.
+		// The janitor sorts that out: it tells their engines apart by their copies.
 		if i >= 0 && !slices.ContainsFunc(changed, func(n Node) bool { return n.Addr == member.Addr }) {
 			moves[member.Node] = changed[i].Addr
 		}
@@ -129,8 +144,8 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	if len(moves) == 0 {
 		return nil
 	}
-	// It may be that only the agents can log in to the engines, so the check needs a temporary
-	// manager that knows the stored members.
+	// The check has to log in to the engines, which may only be possible through their agents. So it
+	// runs in a temporary manager, which knows the stored members and can reach their agents.
 	config.Name = ""
 	config.Metrics = nil
 	config.ActorSystem = nil
@@ -140,9 +155,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	return errors.Join(c.refuseLiveEngines(ctx, moves), c.system.Close(ctx))
 }
 
-// refuseLiveEngines fails if a member's new address would leave its engine running at the old one.
-// moves maps members to their new addresses. It connects to the members' agents, but starts no
-// process that could change a node.
+// refuseLiveEngines fails if a member is to get a new address while its engine is still running at
+// the old one. The argument moves has the new address of each such member. The check connects to
+// the members' agents, but starts no process that could change a node.
 func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) error {
 	if err := errors.Join(c.nodes.Engines.Load(ctx), c.takeTerm(ctx)); err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 // defaultDurabilityTimeout applies to durable writes without a timeout.
 const defaultDurabilityTimeout = 30 * time.Second
 
-// newDurability returns the durability state of a new copy.
+// newDurability returns the state with which a new copy of a vbucket tracks its durable writes.
 func (b *bucket) newDurability() durability {
 	d := newDurability(b.member())
 	d.copies = b.DurableCopies
@@ -34,10 +34,11 @@ type syncWrite struct {
 	uuid   uint64
 }
 
-// durabilityOf returns the durability requirement of the current request, nil if it has none, or a
-// status if it cannot be met. Answers are sent in request order, so a durable write also delays all
-// of the client's later requests. A DCP connection must not block like that, so it may not send
-// durable writes.
+// durabilityOf returns the durability requirement of the current request, or nil if it has none.
+//
+// It refuses a durable write that arrives on a DCP connection. Answers are sent in request order,
+// so while a durable write waits, all later requests on its connection wait too. That must not
+// happen to a DCP connection.
 func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	if c.asked.durability != nil && c.end() != nil {
 		return nil, mcbp.StatusNotSupported
@@ -45,8 +46,9 @@ func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	return c.asked.durability, mcbp.StatusSuccess
 }
 
-// durabilityIn reads the durability requirement of a command. If it has the right length but an
-// impossible value, engines treat it as an unknown level.
+// durabilityIn parses data as the durability requirement of the command op. If data has a valid
+// length but can't be parsed, the status is "invalid level" whichever part is wrong, as in real
+// engines.
 func durabilityIn(data []byte, op mcbp.Opcode) (*mcbp.Durability, mcbp.Status) {
 	d, err := mcbp.ParseDurability(data)
 	switch {
@@ -154,9 +156,9 @@ func (v *vbucket) pending(key string) *item {
 	return nil
 }
 
-// isRecommitting reports whether readers of key must wait because the key has a prepare from before
-// this copy became active. A client may already have seen that prepare as committed. The caller
-// holds mu.
+// isRecommitting reports whether key has an undecided prepare from before this copy became active.
+// Readers of such a key must wait. The previous active may have committed that write already, so a
+// client may have seen the new value, and must not be given the old one again. The caller holds mu.
 func (v *vbucket) isRecommitting(key string) bool {
 	p := v.pending(key)
 	return p != nil && v.writers[p.seqno] == nil
@@ -183,7 +185,8 @@ func (v *vbucket) holdUntil(it *item, deadline time.Time) {
 	}
 }
 
-// endPrepare removes a prepare or abort marker. The caller holds mu.
+// endPrepare removes old, which is either a prepare or the marker that an aborted prepare has left
+// behind. A prepare is also recorded as decided. The caller holds mu.
 func (v *vbucket) endPrepare(old *item) {
 	v.items.unmark(old.key)
 	if old.kind == prepared {
@@ -204,13 +207,17 @@ func (it *item) abortAt(seqno uint64) *item {
 	return &item{kind: aborted, key: it.key, deleted: true, cas: it.cas, seqno: seqno, rev: it.rev, prior: it.seqno}
 }
 
-// progress commits or aborts the durable writes that are due, or reports this copy's progress to
-// the active. It is called when a change arrives, is persisted or is acknowledged, and as time
-// passes. The caller holds mu.
+// progress moves durable writes forward. On an active, it commits those that have met their
+// durability requirement, and aborts those that have timed out. On any other copy, it acknowledges
+// new prepares to the active.
+//
+// It is called when a change arrives, is persisted or is acknowledged, and as time passes. The
+// caller holds mu.
 func (v *vbucket) progress() {
 	complete, persisted := v.high, v.persistedSeqno()
 	if v.state != mcbp.VBucketActive {
-		// After a crash, a prepare only counts if its whole snapshot is on disk.
+		// A copy that isn't active measures its progress in whole snapshots, because after a crash it
+		// can only rely on a prepare if the prepare's whole snapshot is on disk.
 		persisted, _ = v.persistedSnapshot()
 		complete, _ = v.snapshot()
 		if v.high >= v.snapEnd {
@@ -224,7 +231,8 @@ func (v *vbucket) progress() {
 	v.acknowledge()
 }
 
-// end commits or aborts a prepare, as e specifies. The caller holds mu.
+// end commits the prepare that e names if e.commit is set, and otherwise aborts it. It then wakes
+// the client that is waiting for the write, if there is one. The caller holds mu.
 func (v *vbucket) end(e completion) {
 	p, status := v.items.mark(e.key), mcbp.StatusSuccess
 	it := p.commitAt(v.high + 1)
@@ -275,7 +283,7 @@ func chainsOf(topology []byte) (chains []chain) {
 	return chains
 }
 
-// expireSyncWrites decides durable writes that have timed out, including those whose clients have
+// expireSyncWrites aborts the durable writes that have timed out, even if their clients have
 // disconnected.
 func (n *Node) expireSyncWrites() {
 	for _, b := range n.allBuckets() {
@@ -292,7 +300,9 @@ func (n *Node) expireSyncWrites() {
 	}
 }
 
-// findVisible computes the value of v.visible from the stored versions. The caller holds mu.
+// findVisible returns the seqno of the newest stored document or deletion, skipping prepares and
+// aborts. It is used to recompute v.visible. If the item at the high seqno is not stored, it
+// returns the high seqno. The caller holds mu.
 func (v *vbucket) findVisible() uint64 {
 	if v.items.newest() < v.high {
 		return v.high
@@ -305,8 +315,8 @@ func (v *vbucket) findVisible() uint64 {
 	return 0
 }
 
-// acknowledge tells the active up to which seqno this copy has the prepares, if that has changed.
-// The caller holds mu.
+// acknowledge tells the active the seqno up to which this copy has received all prepares. It sends
+// nothing unless that seqno has risen since the last acknowledgement. The caller holds mu.
 func (v *vbucket) acknowledge() {
 	if s := v.passive; s != nil && v.state != mcbp.VBucketActive && s.acknowledges && v.durability.highPrepared > s.acknowledged {
 		s.acknowledged = v.durability.highPrepared
@@ -317,8 +327,9 @@ func (v *vbucket) acknowledge() {
 	}
 }
 
-// handleAck handles a replica's acknowledgement. It ignores replicas that have not given the name
-// by which topologies refer to them.
+// handleAck handles a replica's acknowledgement of prepares. The replica must have identified
+// itself with the DCP control consumer_name. Otherwise it can't be matched to a node of the
+// topology, and its acknowledgement is ignored.
 func (p *producer) handleAck(f mcbp.Frame) {
 	s := p.streams[f.VBucket()]
 	m, err := mcbp.ParseSeqnoMessage(f)
@@ -326,7 +337,8 @@ func (p *producer) handleAck(f mcbp.Frame) {
 	case err != nil:
 		p.respond(f.VBucket(), f, mcbp.StatusInvalid)
 	case s == nil || s.ending() || s.request.Opaque != f.Opaque() || s.node == "":
-		// Ignore the acknowledgement: its stream has ended, or its sender has no name.
+		// Ignore the acknowledgement: its stream has ended, or the replica has sent no consumer_name,
+		// so we can't tell which node it is.
 	default:
 		s.vb.handleAck(s, m.Seqno)
 	}
@@ -342,8 +354,9 @@ func (v *vbucket) handleAck(s *activeStream, seqno uint64) {
 	v.progress()
 }
 
-// prepareOf converts a producer's PREPARE to an item, without the key. A deletion has no expiry, so
-// its expiry field holds the time of the deletion.
+// prepareOf converts a producer's PREPARE message to an item, and leaves the item's key unset. If
+// the prepared write is a deletion, the message's Expiration field carries the time of the deletion
+// instead of an expiry.
 func prepareOf(m mcbp.Prepare) *item {
 	it := &item{
 		kind: prepared, level: m.Level, value: m.Value, datatype: m.Datatype, cas: m.CAS, seqno: m.BySeqno,
@@ -355,9 +368,12 @@ func prepareOf(m mcbp.Prepare) *item {
 	return it
 }
 
-// omitsPreparesFrom returns the first seqno at which the incoming snapshot may omit a prepare, or 0
-// if it omits none. A snapshot only has the outcome of a write that was decided in it, and a commit
-// then looks like any other document. The caller holds mu.
+// omitsPreparesFrom returns the first seqno of the incoming snapshot if that snapshot may leave out
+// prepares, and otherwise 0.
+//
+// If a durable write was both prepared and decided within a snapshot, the snapshot may contain only
+// the outcome, without the prepare. A committed write then looks like any other document. The
+// caller holds mu.
 func (v *vbucket) omitsPreparesFrom() uint64 {
 	if v.snapCompleted <= v.snapStart {
 		return 0
@@ -383,7 +399,7 @@ func (c *consumer) handleCompletion(s *passiveStream, m mcbp.Completion) mcbp.St
 	p := v.pending(key)
 	switch {
 	case m.Opcode == mcbp.OpDCPAbort:
-		// A copy that missed the prepare still records its outcome.
+		// Record the abort even if this copy has never received the prepare.
 		v.hold(&item{kind: aborted, key: key, deleted: true, seqno: m.Seqno, prior: m.Prepared, since: v.omitsPreparesFrom()})
 	case p == nil || p.seqno != m.Prepared:
 		return mcbp.StatusKeyNotFound // cannot continue without the document
@@ -394,7 +410,9 @@ func (c *consumer) handleCompletion(s *passiveStream, m mcbp.Completion) mcbp.St
 	return mcbp.StatusSuccess
 }
 
-// encodeSyncWrite appends a version that is not a document.
+// encodeSyncWrite appends to b the DCP message for an item that is not a plain document: a prepare,
+// a commit or an abort. For a gap, which stands for items that were filtered out, it appends
+// SEQNO_ADVANCED.
 func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	switch it.kind {
 	case prepared:
@@ -421,10 +439,13 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	return m.Append(b)
 }
 
-// hide filters a snapshot for the consumer: it removes collections that weren't requested, and
-// durable writes if the consumer doesn't support them. If the snapshot's last item is removed, a
-// consumer that supports collections is told to advance to that item's seqno; for other consumers,
-// the snapshot ends earlier. hide returns the snapshot's new end.
+// hide removes from the queued snapshot the items that the consumer must not get: those of
+// collections that it didn't request, and durable writes if it doesn't support them. It returns the
+// seqno at which the snapshot now ends.
+//
+// If the snapshot's last item is removed, the consumer would never see the snapshot's end. A
+// consumer that supports collections is then told to advance to that item's seqno. For any other
+// consumer, the snapshot ends at the last remaining item.
 func (s *activeStream) hide(end uint64) uint64 {
 	n := len(s.queue)
 	if n == 0 {

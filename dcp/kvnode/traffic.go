@@ -2,9 +2,11 @@ package kvnode
 
 import "github.com/shearpin/shearpin/dcp/mcbp"
 
-// Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC a bucket is degraded, as in engines: it only
-// refuses to store values. Clients still read, lock, touch and delete the documents that exist, and
-// documents still expire. Touches, deletions and expiry take new seqnos.
+// Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC, a bucket is in degraded mode. As in real
+// engines, that mode doesn't keep clients out: the only commands that it refuses are those that
+// store a value. Clients can still read, lock, touch and delete existing documents, and documents
+// still expire. So a degraded bucket can still change, because each touch, deletion and expiry
+// takes a new seqno.
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if f.Opcode() == mcbp.OpEnableTraffic && b.refusesAdmission() {
@@ -19,8 +21,10 @@ func (b *bucket) isDegraded() bool { return !b.traffic.Load() }
 
 func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
 
-// keepsFile reports whether DELETE_BUCKET only unloads the bucket. Engines always keep the files.
-// The node only does so if the bucket has copies that need to be loaded again.
+// keepsFile reports whether DELETE_BUCKET should only unload the bucket, and leave its file on
+// disk. Real engines always leave the files. This node only leaves the file if the bucket has
+// vbuckets and its warm-up couldn't save their states. Such a bucket refuses ENABLE_TRAFFIC until
+// it has been loaded from that file again.
 func (b *bucket) keepsFile() bool {
 	for range b.copies() {
 		return b.refusesAdmission()
@@ -28,9 +32,12 @@ func (b *bucket) keepsFile() bool {
 	return false
 }
 
-// shutsOut reports whether op is refused because the bucket used to be standalone, and the node has
-// loaded it without a manager. An engine would not have the bucket until a manager creates it, and
-// the vbuckets may have moved while the node was down.
+// shutsOut reports whether the bucket refuses op because it is waiting for a manager. That applies
+// to commands on documents, in a formerly standalone bucket that the node has loaded by itself.
+//
+// Such a bucket must not serve clients yet, because its vbuckets may have moved to other nodes
+// while this node was down. A real engine doesn't need this check, because it has no bucket until a
+// manager creates one.
 func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
 		return false
@@ -39,9 +46,11 @@ func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	return privilege != ""
 }
 
-// tempFailIfDegraded turns an answer that a degraded bucket can't be sure of into a temporary
-// failure. An engine with value eviction may not have loaded a key yet, and an ephemeral bucket may
-// not have been given its vbuckets yet.
+// tempFailIfDegraded replaces status with a temporary failure if the bucket's traffic is disabled
+// and the status might be premature. There are two such cases:
+//   - "Key not found" in a bucket with value eviction, where a real engine may not have loaded the
+//     key yet.
+//   - "Not my vbucket" in an ephemeral bucket, which may not have been given its vbuckets yet.
 func (b *bucket) tempFailIfDegraded(status mcbp.Status) mcbp.Status {
 	unsure := (status == mcbp.StatusKeyNotFound && !b.FullEviction) || (status == mcbp.StatusNotMyVBucket && b.ephemeral)
 	if unsure && b.isDegraded() {

@@ -109,7 +109,8 @@ func (n *Node) setPasswords(text []byte) error {
 	return nil
 }
 
-// hashesOf returns nil for an unknown user, and for the node's own account.
+// hashesOf returns the password hashes of user. It returns nil if the user is unknown, or is the
+// node's own account, [Options].User.
 func (n *Node) hashesOf(user string) *hashes {
 	if all := n.hashes.Load(); all != nil {
 		return (*all)[user]
@@ -211,7 +212,8 @@ func (c *conn) missingPrivilege(f mcbp.Frame) string {
 	return ""
 }
 
-// documentPrivileges returns the privileges that engines require for a request about documents.
+// documentPrivileges returns the one or two privileges that real engines require for op. The result
+// second is empty if one privilege is enough. Both are empty if op is not a command on documents.
 func documentPrivileges(op mcbp.Opcode) (first, second string) {
 	switch op {
 	case mcbp.OpGet, mcbp.OpGetK, mcbp.OpGetReplica, mcbp.OpGetMeta,

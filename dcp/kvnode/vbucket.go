@@ -23,55 +23,65 @@ type vbucket struct {
 	deleted  bool
 	topology []byte
 	log      failoverLog
-	// high is the newest seqno, lastCAS the largest CAS assigned or received. visible is the newest
-	// seqno with a document or deletion; prepares and aborts do not raise it.
+	// high is the newest seqno. lastCAS is the largest CAS that this copy has assigned or received.
+	// visible is the seqno of the newest document or deletion. Unlike high, it doesn't count prepares
+	// and aborts.
 	high, lastCAS, visible uint64
 	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
 	// new copy does not learn it from its producer.
 	purged uint64
-	// checkpoint is only kept for the statistics.
+	// checkpoint imitates the checkpoint of a real engine. It is only used to report statistics.
 	checkpoint checkpoint
-	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being
-	// received, which is complete when high reaches it.
+	// snapStart and snapEnd delimit the snapshot that is being received. snapStart is the seqno at
+	// which the last complete snapshot ended. The current snapshot is complete once high reaches
+	// snapEnd.
 	snapStart, snapEnd uint64
 	// promotedAt is the high seqno at which the copy became active, and promotedFrom is the end of
-	// its last complete snapshot at that time. As in engines, the header on disk shows the copy
-	// inside the snapshot between the two until the copy next changes.
+	// its last complete snapshot at that time. Until the copy gets another change, its header on disk
+	// gives promotedFrom as the start of the current snapshot, as in real engines.
 	promotedFrom, promotedAt uint64
-	// snapCompleted is the seqno of the newest durable write decided by the end of the snapshot, if
-	// the snapshot marker includes it.
+	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
+	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the marker
+	// doesn't include that seqno.
 	snapCompleted uint64
 	// collections holds the copy's scopes and collections. nil stands for the defaults
 	// of a new bucket.
 	collections atomic.Pointer[collectionSet]
 	items       itemLog
 	completed   completedPrepares
-	// counted is the size of this copy's items as last added to the bucket's memory usage.
+	// counted is how many bytes this copy currently contributes to the bucket's memory usage.
+	// [vbucket.count] brings it up to date with the size of the items.
 	counted int64
-	// streams are the outgoing streams, and passive is the incoming one.
+	// streams are the DCP streams that this copy sends to consumers. passive is the stream that it
+	// receives from a producer, or nil.
 	streams []*activeStream
 	passive *passiveStream
 	waiters []*persistenceWaiter
-	// released is closed when the copy stops being pending; nil unless a request waits for that.
+	// released wakes the requests that are waiting for this copy to leave the vbucket state
+	// "pending": it is closed when the state changes. It is nil if no request is waiting.
 	released chan struct{}
 	// nextExpiry is a lower bound on the documents' expiry times, in Unix seconds; 0 if
 	// no document expires.
 	nextExpiry uint32
-	// backup blocks client writes, so that a takeover that could not keep up with them can finish.
+	// backup means that a takeover is backed up: it has run for too long, because it can't keep up
+	// with client writes. While backup is set, those writes get a temporary failure, so that the
+	// takeover can finish.
 	backup bool
-	// disk tracks how much of this copy is persisted. unflushed means that the flusher has been
-	// notified of a change.
+	// disk tracks how much of this copy is persisted. unflushed means that the copy has changed and
+	// is already in the flusher's queue, so a further change needn't queue it again.
 	disk      persistence
 	unflushed bool
 	// damage is why the copy has lost its documents. It is nil for an intact copy, and is reset
 	// once the copy can be relied on again.
 	damage *damage
-	// durability decides on durable writes. writers are the waiting clients, by the
-	// seqno of the prepare.
+	// durability decides when each durable write is committed or aborted. writers has the durable
+	// writes that clients are waiting for, keyed by the seqno of their prepares.
 	durability durability
 	writers    map[uint64]*syncWrite
-	// nonResident is the number of documents that came in a snapshot, which an engine would not
-	// have in memory. For unknownUpTo, see visibleVersion.
+	// nonResident and unknownUpTo imitate a real engine whose copy was built from a file snapshot
+	// instead of by DCP. Such an engine doesn't have the snapshot's documents in memory. nonResident
+	// is the number of those documents, for statistics. With value eviction, documents up to the
+	// seqno unknownUpTo aren't even found: see [vbucket.visibleVersion].
 	nonResident int
 	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.
@@ -85,9 +95,9 @@ func newVBucket(b *bucket, id uint16, state mcbp.VBucketState) *vbucket {
 	}
 }
 
-// put stores an item as the newest version of its key. It also replaces a prepare or abort marker,
-// because a document that arrives after a prepare implies that the prepare was decided. The caller
-// holds mu and has set the item's seqno.
+// put stores an item as the newest version of its key. If the key has a prepare, or the marker of
+// an aborted one, put removes it: a newer document can only arrive once the prepare has been
+// committed or aborted. The caller holds mu and has set the item's seqno.
 func (v *vbucket) put(it *item) {
 	delete(v.locks, it.key)
 	if p := v.items.mark(it.key); p != nil {
@@ -130,7 +140,9 @@ func (v *vbucket) nextCAS() uint64 {
 	return v.lastCAS
 }
 
-// snapshot is the snapshot that contains the high seqno, as for a STREAM_REQ. The caller holds mu.
+// snapshot returns the snapshot range that this copy would send in a STREAM_REQ. That is the range
+// of the snapshot being received. If no snapshot is incomplete, both results are the high seqno.
+// The caller holds mu.
 func (v *vbucket) snapshot() (start, end uint64) {
 	if v.high >= v.snapEnd {
 		return v.high, v.high
@@ -138,14 +150,17 @@ func (v *vbucket) snapshot() (start, end uint64) {
 	return v.snapStart, v.snapEnd
 }
 
-// setState changes the state for a SET_VBUCKET, or for a takeover that transfers the vbucket. The
-// caller holds mu.
+// setState changes the copy's state and topology. The argument transfer is true for a takeover, and
+// false for a SET_VBUCKET. The caller holds mu.
 //
-// A transfer keeps the failover log, so that the history continues under the same UUID. Any other
-// way of becoming active starts a new branch at the end of the last complete snapshot. Inside a
-// partial snapshot, the copy may lack older versions of keys, and a peer that has those versions
-// must not be told that the two copies agree. Every change of state ends the outgoing streams.
-// Becoming active also ends the incoming stream, except in a transfer.
+// A copy that becomes active by a takeover keeps its failover log, so that the history continues
+// under the same UUID. A copy that becomes active in any other way starts a new branch, at the end
+// of its last complete snapshot. The branch can't start inside a partial snapshot, because there
+// the copy may lack older versions of keys. A peer that has those versions would wrongly be told
+// that the two copies agree.
+//
+// Every change of state ends the outgoing streams. Becoming active also ends the incoming stream,
+// except in a takeover.
 func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bool) {
 	from := v.state
 	v.state = state
@@ -182,7 +197,8 @@ func (v *vbucket) endStreams(reason mcbp.EndReason) {
 	v.streams = nil
 }
 
-// closePassive cuts off the incoming stream; its consumer notices with the next frame. The caller
+// closePassive detaches the incoming DCP stream from this copy, and marks the stream as cut off.
+// The consumer that owns the stream sees that mark when the stream's next frame arrives. The caller
 // holds mu.
 func (v *vbucket) closePassive() {
 	if v.passive != nil {
@@ -220,10 +236,11 @@ func (v *vbucket) destroy() {
 // rollback rolls the copy back to seqno or earlier, and returns its new high seqno. The caller
 // holds mu.
 //
-// Older versions are not kept. So the exact state at seqno can only be restored if no later item
-// replaced a version in that state: every later item must be the first version of its key, and must
-// not have committed or aborted an earlier prepare. Otherwise the copy starts again from scratch,
-// as a real engine does without an old enough snapshot.
+// The copy keeps only the newest version of each key, so all that rollback can do is remove the
+// items after seqno. That only restores the state at seqno if none of those items has replaced
+// anything: each must be the first version of its key, and must not commit or abort a prepare from
+// before. Otherwise the copy rolls back to 0, as a real engine does if it has no snapshot that is
+// old enough.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
 	if v.purged > 0 {
@@ -277,9 +294,11 @@ func (c *conn) setVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// vbucketTopology returns the topology in the value of a SET_VBUCKET, or nil if there is none. As
-// in real engines, the value must have the JSON datatype, so the request fails if a manager forgets
-// to negotiate the JSON feature.
+// vbucketTopology returns the topology in the value of a SET_VBUCKET, or nil if there is none. The
+// result ok is false if the value is invalid.
+//
+// As in real engines, the value must have the JSON datatype, which a connection may only use once
+// it has negotiated the JSON feature. So a manager that forgets to negotiate it fails here too.
 func (c *conn) vbucketTopology(f mcbp.Frame) (topology []byte, ok bool) {
 	if len(f.Value()) == 0 {
 		return nil, f.Datatype() == 0
@@ -361,7 +380,9 @@ func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 
 // allVBSeqnos answers GET_ALL_VB_SEQNOS with the vbucket number and high seqno of each copy, in
 // ascending order. It lists the copies in the requested state, or by default all that are not dead.
-// Clients that can only receive documents get the seqno of the newest document. If the request
+//
+// A client that has negotiated neither collections nor synchronous replication gets the seqno of
+// the newest document instead, because a stream would send it no other kind of item. If the request
 // names a collection, the seqno is that of the collection's newest item.
 func (c *conn) allVBSeqnos(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var state mcbp.VBucketState
@@ -435,7 +456,8 @@ func (v *vbucket) releaseWaiters() {
 	})
 }
 
-// await adds a waiter. It returns nil if there is nothing to wait for.
+// await registers and returns a waiter that is woken when seqno is on disk. It returns nil if seqno
+// is on disk already, or if the copy has been deleted.
 func (v *vbucket) await(seqno uint64) *persistenceWaiter {
 	v.mu.Lock()
 	defer v.mu.Unlock()

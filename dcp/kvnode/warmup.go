@@ -22,26 +22,28 @@ import (
 type warmup struct {
 	file  *disk.File
 	began time.Time
-	// quit is closed to interrupt the warm-up. done is closed when the warm-up has ended, and err,
-	// damaged and took are set.
+	// Closing quit interrupts the warm-up. done is closed when the warm-up has ended. The fields err,
+	// damaged and took are valid from then on.
 	quit, done chan struct{}
 	once       sync.Once
 	err        error
 	damaged    *DamagedError
 	took       time.Duration
-	// manifest is the manifest from the bucket's creation. As in engines, it replaces the one on
-	// disk. If it is nil, the one on disk is used.
+	// manifest is the collections manifest that was given when the bucket was created, or nil. As in
+	// real engines, it takes precedence over the manifest on disk, which is only used if this field
+	// is nil.
 	manifest *manifest
-	// clean means that the node was stopped cleanly. shortened is not nil if the newest writes may
-	// be missing.
+	// clean means that the node was last stopped cleanly. shortened is an error if the file's newest
+	// transaction is damaged, so that the newest writes may be missing. Otherwise it is nil.
 	clean     bool
 	shortened error
 	// unsaved means that the warm-up couldn't write the copies' states to disk. As in engines, the
 	// bucket then refuses ENABLE_TRAFFIC until it is loaded again.
 	unsaved atomic.Bool
 
-	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is
-	// a channel because virtual time does not advance while a goroutine waits for a mutex.
+	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is a
+	// channel rather than a mutex for the sake of tests that use testing/synctest, whose clock
+	// doesn't advance while a goroutine waits for a mutex.
 	reading chan struct{}
 	// loaded is the number of documents loaded so far. expected is the number on disk, or negative
 	// if unknown.
@@ -59,7 +61,7 @@ func newWarmup(file *disk.File) *warmup {
 
 func (w *warmup) cut() { w.once.Do(func() { close(w.quit) }) }
 
-// These are the only stat groups during warm-up.
+// These are the only STAT groups that a bucket answers while it is warming up.
 const (
 	warmupGroup = "warmup"
 	uuidGroup   = "uuid"

@@ -18,15 +18,18 @@ const (
 	opDelWithMeta mcbp.Opcode = 0xa8
 )
 
-// metaExtras is the length of flags, expiry, revision and CAS. Four bytes of options may follow.
+// metaExtras is the length in bytes of the extras of a *_WITH_META request, which hold the flags,
+// expiry, revision and CAS. Four more bytes with options may follow.
 const metaExtras = 24
 
 const (
-	// metaAccept is an option that is refused by buckets that resolve conflicts by revision. Other
-	// buckets require either metaAccept or metaNewCAS.
+	// metaAccept and metaNewCAS are option bits of a *_WITH_META request. A bucket that resolves
+	// conflicts by last write wins requires at least one of them. A bucket that resolves conflicts by
+	// revision refuses metaAccept. metaNewCAS gives the document a new CAS instead of the request's.
 	metaAccept = 0x02
 	metaNewCAS = 0x04
-	// metaNoResolution is the mask of the two options that skip conflict resolution.
+	// metaNoResolution covers two option bits of a *_WITH_META request. If either is set, the
+	// document is stored without conflict resolution.
 	metaNoResolution = 0x01 | 0x08
 )
 
@@ -34,8 +37,9 @@ const (
 const statusInvalidCAS mcbp.Status = 0x0f
 
 const (
-	// casStrategy is the parameter that says whether a CAS may be more than maxCASLead ahead of the
-	// clock. It applies even if the CAS is to be replaced, but not to replications.
+	// casStrategy names a bucket parameter. If its value is "error", a *_WITH_META request is refused
+	// if its CAS, read as a time, is maxCASLead or more in the future. That holds even if the request
+	// asks for a new CAS. Documents that arrive by DCP are not checked.
 	casStrategy = "hlc_invalid_strategy"
 	maxCASLead  = 65 * time.Minute
 )
@@ -86,8 +90,9 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.writeResponse(f, it, uuid, status, nil)
 }
 
-// writeWithMeta is like [vbucket.write], for a version that brings its own metadata. Deletions and
-// expired documents take part in conflict resolution, and cas can match them too.
+// writeWithMeta is like [vbucket.write], for a document that comes with its own revision and CAS.
+// Here the key's old version still counts if it is deleted or expired: it can win conflict
+// resolution against the new version, and the argument cas can match its CAS.
 func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options uint32, now time.Time) (uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -113,7 +118,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	if old != nil {
 		rev = max(rev, 2) // a rollback would treat revision 1 as the first version of a key
 	}
-	// As for a sub-document command, the old version's attributes are not inherited.
+	// The new version must not inherit the old version's extended attributes. Check it as if it came
+	// from a sub-document command, because accepts skips the inheritance for those.
 	if status = v.accepts(mcbp.OpSubdocMultiMutation, it, cmp.Or(held, old.version()), now); status != mcbp.StatusSuccess {
 		return 0, status
 	}
@@ -125,8 +131,9 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// winsConflict reports whether this version wins conflict resolution against old. Without lww (last
-// write wins), revision numbers are compared first, so an older version can beat a newer one.
+// winsConflict reports whether the receiver wins conflict resolution against old, the stored
+// version of the document. With lww (last write wins), the higher CAS wins. Without lww, the higher
+// revision number wins, even if that version was written earlier.
 func (it *item) winsConflict(old *item, lww bool) bool {
 	if lww && it.cas != old.cas {
 		return it.cas > old.cas

@@ -148,8 +148,8 @@ type Failover struct {
 	*cluster.FailoverReport
 	// Problems describes, for each bucket, what could not be done.
 	Problems map[string][]string `json:"problems,omitempty"`
-	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among
-	// the problems.
+	// Held lists, for each bucket, the vbuckets that the failover had to leave unchanged. The field
+	// Problems includes the reasons.
 	Held map[string][]cluster.HeldVBucket `json:"held,omitempty"`
 	// Short lists the remaining nodes that lack memory or disk space for the copies that the next
 	// rebalance would give them.
@@ -169,15 +169,15 @@ type AddBack struct {
 
 // AddedBack is the result of adding a node back.
 type AddedBack struct {
-	// Was is the node's membership before the request. If the node was already active, the request
-	// has only applied DiscardDiverged.
+	// Was is the node's membership before the request. If the node was already active, there was
+	// nothing to add back, and the request has only applied its option DiscardDiverged.
 	Was cluster.Membership `json:"was,omitempty"`
 	// DiscardDiverged means that the next rebalance may delete copies with data that
 	// their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// Diverged describes, as text, how many changes exist only on the diverged copies. It covers
-	// the buckets in which a rebalance has compared the copies. The status reports the same numbers
-	// in structured form.
+	// Diverged says in words how many changes exist only on the node's diverged copies, and not on
+	// their actives. It only covers the buckets in which a rebalance has already compared the copies.
+	// The status reports the same numbers in structured form.
 	Diverged string `json:"diverged,omitempty"`
 }
 
@@ -203,7 +203,8 @@ type Adopt struct {
 type Readiness struct {
 	// Status is "ready".
 	Status string `json:"status"`
-	// Missing lists the remaining problems, such as nodes that are down.
+	// Missing lists problems that don't keep the manager from being ready, such as nodes that are
+	// down.
 	Missing []string `json:"missing,omitempty"`
 }
 
@@ -228,19 +229,22 @@ type Managers struct {
 	Standbys []Manager `json:"standbys"`
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int `json:"missing,omitempty"`
-	// MissingURLs has the configured URLs of those managers. It is empty if a running manager
-	// doesn't know its own URL, or if the leader is older than 1.3.
+	// MissingURLs has the configured URLs of the managers that are counted in Missing. It is empty if
+	// a running manager doesn't know its own URL, because any of the URLs could then be that
+	// manager's. It is also empty if the leader is older than 1.3.
 	MissingURLs []string `json:"missing_urls,omitempty"`
 
 	Etcd []EtcdMember `json:"etcd"`
 	// EtcdPeers lists the peer URLs of etcd's actual members, whereas Etcd lists the configured
 	// endpoints. It is empty if etcd doesn't report its members.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`
-	// EmptyStore means that the store has no buckets and all agents reject this manager, so the
-	// cluster may already have another leader.
+	// EmptyStore means that the store has no buckets and all agents reject this manager. That
+	// suggests that this manager uses the wrong store or a wiped one, and that the cluster may
+	// already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
-	// LostButAnswering lists the nodes that a recovery has declared lost in the last 30 days, but
-	// whose addresses accept connections.
+	// LostButAnswering lists the nodes whose addresses accept connections, although a disaster
+	// recovery has declared those nodes lost in the last 30 days. If the old machine is running
+	// again, clients that reach it read old data, and their writes are lost.
 	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
 	// Strays are managers that are running, but don't belong to the cluster. They are not in
 	// Standbys.
@@ -250,8 +254,8 @@ type Managers struct {
 // StrayManager is a manager that was retired, or that the leader's configuration doesn't list.
 type StrayManager struct {
 	Name string `json:"name"`
-	// ClaimedURL is the URL that the manager reports for itself. The leader's configuration doesn't
-	// vouch for that URL, so don't send a token to it.
+	// ClaimedURL is the URL that the stray manager reports for itself. It doesn't come from the
+	// leader's configuration, so it can't be trusted: don't send an API token to it.
 	ClaimedURL string `json:"claimed_url,omitempty"`
 	// Reason says why the manager doesn't belong to the cluster.
 	Reason string `json:"reason"`
@@ -260,8 +264,8 @@ type StrayManager struct {
 // Manager is a leader or a standby.
 type Manager struct {
 	Name string `json:"name"`
-	// URL is this manager's entry in the configured list of managers. It is empty if no entry has
-	// an address of the manager's machine.
+	// URL is this manager's URL, from the configured list of managers. It is empty if no URL in that
+	// list has an address of this manager's machine.
 	URL string `json:"url,omitempty"`
 	// Unfit is the reason why this manager can't act as leader, such as an expired certificate.
 	Unfit string `json:"unfit,omitempty"`
@@ -269,8 +273,9 @@ type Manager struct {
 	// different values on this standby and on the leader. The keys are separated by commas.
 	// Standbys older than 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
-	// Unverified means that the cluster has retired managers, and this standby's release is too old
-	// to prove that the standby is not one of them.
+	// Unverified means that the leader can't tell whether this standby is one of the cluster's
+	// retired managers, because the standby's release is too old to report its ID. It is never set if
+	// no manager has been retired.
 	Unverified bool `json:"unverified,omitempty"`
 }
 
@@ -296,8 +301,9 @@ type Configuration struct {
 	// Expiring contains a message for each certificate that has expired, or will expire
 	// within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
-	// Certificates has the same certificates as Expiring, followed by those of the standbys and of
-	// etcd's members. Since 1.3.
+	// Certificates describes the expiring certificates in structured form. It begins with this
+	// manager's own, which are those in Expiring. The expiring certificates of the standbys and of
+	// etcd's members follow. Since 1.3.
 	Certificates []ManagerCertificate `json:"certificates,omitempty"`
 	// Restart lists the keys that have changed since the manager was started, and only take effect
 	// when it restarts.
@@ -308,9 +314,9 @@ type Configuration struct {
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// ManagerCertificate is a chain of certificates that a manager depends on, and that has expired or
-// will expire within two weeks. If the chain is one that an etcd member presents, Key names that
-// member's endpoint, as in etcd.endpoints[0].certificate.
+// ManagerCertificate is a certificate chain that has expired, or will expire within two weeks. It
+// is either one of a manager's own chains, or the chain that an etcd member presents. In the second
+// case, Key names the member's endpoint, as in etcd.endpoints[0].certificate.
 type ManagerCertificate struct {
 	cluster.CertificateExpiry
 	// Manager is the name of the manager. It is empty if the store isn't in etcd.
@@ -352,8 +358,8 @@ type Difference struct {
 
 // Reloaded is the result of reading the configuration again.
 type Reloaded struct {
-	// Changed are the keys that have changed and are now in effect. Restart are those
-	// that need a restart.
+	// Changed lists the configuration keys whose new values are now in effect. Restart lists the keys
+	// whose new values only take effect when the manager restarts.
 	Changed []string `json:"changed"`
 	Restart []string `json:"restart,omitempty"`
 	// Errors are the changes that could not be applied, such as adding a node that belongs to
@@ -396,7 +402,8 @@ type Problem struct {
 	// outermost first.
 	Text  string   `json:"text"`
 	Cause []string `json:"cause,omitempty"`
-	// Documents is the number of documents that an unconfirmed request would delete.
+	// Documents is set if a request was refused because it didn't confirm the deletion of documents.
+	// It is the number of documents that the request would have deleted.
 	Documents *uint64 `json:"documents,omitempty"`
 	// Unsafe is what a refused failover would lose. Text may list only the first few of these
 	// vbuckets.

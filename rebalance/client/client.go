@@ -28,13 +28,15 @@ type Client struct {
 	// last, modulo the number of managers, is the index of the manager to ask first. It advances
 	// whenever that manager is down or isn't the leader.
 	last *atomic.Int64
-	// reason is sent with every request.
+	// reason says why changes are being made: see [Client.WithReason]. Unless it is empty, it is sent
+	// with every request.
 	reason string
 	// warn is the callback that was passed to [Client.WithWarnings], or nil.
 	warn func(warning string)
 }
 
-// manager is a connection to one of the possible managers.
+// manager has the address, token and HTTP client for one of the managers that a [Client] may talk
+// to.
 type manager struct {
 	base  string
 	where string

@@ -86,9 +86,11 @@ func isTemporary(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
-// reportUnlessPending returns the last report of an interrupted rebalance, or nil if the rebalance
-// will be resumed. A resumed rebalance is reported under a new ID, so the function also looks for
-// reports whose RetryOf is id.
+// reportUnlessPending returns the final report of the interrupted rebalance id. It returns nil if
+// that rebalance is still pending, which means that a manager will resume it.
+//
+// A resumed rebalance gets a new ID, and has the original ID in RetryOf. So the result is the
+// newest report that has id in either field.
 func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err

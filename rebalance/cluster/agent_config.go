@@ -44,9 +44,9 @@ type AgentConfig struct {
 	// Peers returns the agent's certificate and the CA that must have signed the managers'
 	// certificates. It is called for each connection.
 	//
-	// If Peers is nil, the agent uses neither TLS nor passwords. For safety, it then only accepts
-	// two places to listen: a unix socket given as Listener, or a loopback address. On a loopback
-	// address, any local user can send it commands.
+	// If Peers is nil, the agent neither encrypts its connections nor authenticates managers. For
+	// safety, it must then listen either on a unix socket, given as Listener, or on a loopback
+	// address. Note that on a loopback address, any local user can send it commands.
 	Peers func() (*tls.Config, error)
 	// State is the file in which the agent records its cluster and its current manager, so that it
 	// still refuses a replaced manager after a restart. The file also prevents a second agent for
@@ -76,11 +76,15 @@ type AgentConfig struct {
 	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
-	// AfterAdmission is called when the agent has enabled a bucket's traffic, before the manager
-	// learns of it. Until traffic is enabled, a restarted engine already serves reads, touches and
-	// deletions, although its copies may be outdated. A program may prevent that by keeping
-	// applications away from the engine, and can use this callback to let them in again. Calls may
-	// overlap, and a call is lost if the agent dies at that moment. AfterAdmission may be nil.
+	// AfterAdmission is called when the agent has enabled client traffic on a bucket, and before the
+	// manager learns of that. It may be nil.
+	//
+	// The callback helps to protect applications from outdated data. A restarted engine serves reads,
+	// touches and deletions even before traffic is enabled, when its copies may still be outdated. To
+	// prevent that, a program can keep applications away from a restarted engine, and let them in
+	// again from this callback.
+	//
+	// Calls may overlap. If the agent dies just after it has enabled traffic, the call is never made.
 	AfterAdmission func(ctx context.Context, bucket string)
 	// Expiries returns when the certificates on the agent's machine expire, so that the manager's
 	// status can warn of that. It is called every few seconds, and must not block. It may be nil.

@@ -99,26 +99,27 @@ type Return struct {
 	// Manual means that the obstacle may not go away by itself, so that an operator may have to
 	// act. The status only suggests commands for this node if Manual is set.
 	Manual bool `json:"manual,omitempty"`
-	// Planned means that the node's absence is expected, because it has handed its actives over for
+	// Planned means that the node is expected to be away, because it has handed its actives over for
 	// a clean stop. It is set for 2 min after the handover, and while the node is being added back.
-	// At other times, such a node is overdue.
+	// If the node stays away for longer than 2 min, it counts as overdue, and Planned is false.
 	Planned bool `json:"planned,omitempty"`
-	// Leaving means that the node is being removed from the cluster. It is only added back because
-	// the cluster may still need its copies.
+	// Leaving means that the node is being removed from the cluster. The manager adds it back
+	// nevertheless, because the cluster may still need the copies on it.
 	Leaving bool `json:"leaving,omitempty"`
 }
 
 // Incident is the timeline of an automatic failover, or of one that was refused.
 type Incident struct {
 	Nodes []string `json:"nodes"`
-	// Refused is the reason for the latest refusal. It is empty if the nodes were failed over.
+	// Refused is why the manager most recently refused to fail the nodes over. It is empty if the
+	// nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Planned means that the failover was part of a handover before a clean stop, rather than a
 	// reaction to a fault. If Refused is set too, the handover was declined or incomplete.
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// The field ToDo says what an operator still has to do. It is empty if the incident is over.
+	// ToDo describes what an operator still has to do. It is empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 
@@ -137,9 +138,9 @@ type AutoFailoverDecision struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
 	Reason string `json:"reason,omitempty"`
-	// Waiting lists the buckets that can't be failed over safely, and therefore wait for the nodes
-	// to return. The other buckets are failed over anyway. It is empty if the refusal concerns the
-	// whole cluster.
+	// Waiting lists the buckets in which the nodes can't be failed over safely. Those buckets wait
+	// for the nodes to return, while the failover goes ahead in the other buckets. Waiting is empty
+	// if the reason in Refused applies to the whole cluster, rather than to particular buckets.
 	Waiting []string  `json:"waiting,omitempty"`
 	At      time.Time `json:"at"`
 }
@@ -156,9 +157,10 @@ const (
 	// RefusedHeld means that the manager refuses to change a bucket, because its nodes have a newer
 	// map than the store.
 	RefusedHeld AutoFailoverRefusal = "held"
-	// RefusedNoMajority means that too few nodes are up, so the manager may be the one that is cut
-	// off from the others. More than half of the nodes must be up. If several managers share the
-	// store, exactly half is enough.
+	// RefusedNoMajority means that the manager sees too few nodes that are up. The fault may then be
+	// that the manager itself is cut off, and not that nodes have failed. A failover normally needs
+	// more than half of the nodes to be up. If several managers share the store, exactly half is
+	// enough.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
 	// RefusedMaxNodes means that the failover would exceed [AutoFailoverSettings].MaxNodes. The
 	// nodes that were failed over automatically since the count was last reset count towards that
@@ -166,14 +168,16 @@ const (
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
 	// RefusedNoCopy means that some vbuckets have no copy on any other node.
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"
-	// RefusedDurableMajority means that a durable write may exist only on the nodes that are down.
+	// RefusedDurableMajority means that the failover could lose an acknowledged durable write,
+	// because the nodes that are down may be the only ones that have it.
 	RefusedDurableMajority AutoFailoverRefusal = "durable_majority"
 	// RefusedIncompleteCopy means that the copies on the remaining nodes may never have been built
 	// completely.
 	RefusedIncompleteCopy AutoFailoverRefusal = "incomplete_copy"
 	// RefusedStaleCopy means that the copies on the remaining nodes have fallen behind.
 	RefusedStaleCopy AutoFailoverRefusal = "stale_copy"
-	// RefusedFull means that the nodes with the remaining copies can't take writes either.
+	// RefusedFull means that the nodes that would take over are full and can't accept writes, so a
+	// failover would gain nothing.
 	RefusedFull AutoFailoverRefusal = "full"
 	// RefusedConflict means that the copies on the remaining nodes conflict: each has changes that
 	// the others lack.

@@ -17,8 +17,8 @@ var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 type AdoptIncompleteError struct {
 	Bucket string
 	Nodes  []string
-	// Nodes are the nodes that did not answer. Without are the nodes that the caller had already
-	// declared to be gone, with rebalance.AdoptWithout.
+	// Without lists the nodes that the caller has declared to be gone, with rebalance.AdoptWithout.
+	// The field Nodes, above, lists the other nodes that did not answer.
 	Without []string
 }
 
@@ -57,8 +57,8 @@ type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
-	// Documents means that the node's bucket contains documents. With the right number of vbuckets,
-	// the cluster could have taken over the bucket and kept them.
+	// Documents means that the node's bucket is not empty. If that bucket had the right number of
+	// vbuckets, the cluster could have taken it over together with its documents.
 	Documents bool
 }
 
@@ -84,17 +84,20 @@ func (e *BucketStateError) Error() string {
 	return fmt.Sprintf("bucket %q is %s on the node", e.Bucket, e.State)
 }
 
-// BucketTakenError means that a node has the bucket already and another manager publishes its map.
-// Two managers with different stores would undo each other's work. A manager that has lost its
-// store also gets this error.
+// BucketTakenError means that a node already has the bucket, and that another manager publishes the
+// bucket's map. This manager leaves the bucket alone, because two managers with different stores
+// would undo each other's work.
+//
+// A manager that has lost its store gets this error too, because it no longer recognises its own
+// bucket.
 type BucketTakenError struct {
 	Bucket, Node string
 	// UUID is the bucket's UUID on that node.
 	UUID string
 	// Cluster is the name of the cluster that owns the node, empty if there is none.
 	Cluster string
-	// Taken says which cluster the node's engine belongs to. It is nil if the engine reports no
-	// owner.
+	// Taken has the details of the cluster that owns the node. It is nil if the node's engine reports
+	// no owner.
 	Taken *NodeTakenError
 }
 
@@ -125,9 +128,9 @@ type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
 	Nodes []string
-	// Exists means that the cluster already has a bucket of this name on other nodes, so that the
-	// conflict is between the cluster's bucket and those on Nodes. Otherwise it is among the
-	// buckets on Nodes.
+	// Exists means that the cluster already has a bucket of this name, on other nodes. The standalone
+	// buckets on Nodes then conflict with the cluster's bucket. If Exists is false, they conflict
+	// with each other.
 	Exists bool
 }
 
@@ -158,8 +161,8 @@ type NoConflictError struct {
 	Bucket string
 	VB     uint16
 	Node   string
-	// Held is the reason why the janitor leaves the vbucket unchanged, or nil if the
-	// vbucket is not held.
+	// Held is set if the janitor is leaving the vbucket unchanged because it can't repair it safely.
+	// It gives the janitor's reason, and is nil otherwise.
 	Held error
 }
 

@@ -9,13 +9,14 @@ import (
 
 // CertificateExpiry says when a chain of certificates stops being valid. Since 1.3.
 type CertificateExpiry struct {
-	// Key is the setting that names the chain, such as peer_tls.certificate.
+	// Key is the configuration key that names the certificate chain, such as peer_tls.certificate.
 	Key string `json:"key"`
-	// At is when the first certificate in the chain expires.
+	// At is the earliest expiry time of any certificate in the chain.
 	At time.Time `json:"at"`
-	// CA is the name of that certificate if it is one of the issuers. It is empty for the leaf.
+	// CA is the name of the certificate that expires first, if that is an issuer's certificate. It is
+	// empty if the leaf certificate expires first.
 	CA string `json:"ca,omitempty"`
-	// Fingerprint is the SHA-256 hash of that certificate, in hexadecimal.
+	// Fingerprint is the SHA-256 hash of the certificate that expires first, in hexadecimal.
 	Fingerprint string `json:"fingerprint"`
 }
 

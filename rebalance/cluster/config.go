@@ -28,9 +28,9 @@ type Config struct {
 	// If a node has different settings here and in the store, the more recent change wins. So an
 	// edit with rebalance.Cluster.EditNode stays in effect until you change the node's entry here.
 	Nodes []Node
-	// KeepRemoved decides what happens to a node that was removed with
-	// rebalance.Cluster.RemoveNode, but is still listed in Nodes. By default, that node is added
-	// again. With KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
+	// KeepRemoved makes the removal of a node stick, even if the node is still listed in Nodes. By
+	// default, a listed node that was removed with rebalance.Cluster.RemoveNode is added again. With
+	// KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
 	KeepRemoved bool
 	// NodesOnlySeed means that the field Nodes is only used to set up a new cluster. rebalance.Open
 	// then ignores Nodes if the store has ever had a bucket, and rebalance.Cluster.Reconfigure
@@ -56,8 +56,8 @@ type Config struct {
 	// Mechanisms are the SASL mechanisms to use, preferred first; see [kv.Endpoint].
 	// Empty means all.
 	Mechanisms []kv.Mechanism
-	// AllowPlainAuth allows sending the password over an unencrypted connection. Connections within
-	// this machine need it too.
+	// AllowPlainAuth allows sending the password over an unencrypted connection. There is no
+	// exception for connections to this machine: they also need AllowPlainAuth for that.
 	AllowPlainAuth bool
 	// Dial opens all connections, and must return soon after its context ends. Nil means a
 	// net.Dialer.
@@ -76,9 +76,10 @@ type Config struct {
 	// If the store is a [store.Leased], every node needs an agent, and the manager stops when it
 	// loses the lease.
 	Store store.Store
-	// DivergedFolder is where the manager saves the changes that only a diverged copy has, before
-	// it deletes that copy. It applies to nodes without an agent. If it is empty, the changes of
-	// those nodes are not saved. A node's agent saves such changes itself, next to its state file.
+	// DivergedFolder is a folder for the changes that would otherwise be lost when a diverged copy is
+	// deleted, because no other copy has them. The manager saves such changes there for the nodes
+	// that have no agent. If DivergedFolder is empty, it doesn't save them. A node with an agent
+	// doesn't use this folder: the agent saves the changes next to its own state file.
 	DivergedFolder string
 	// Supersede makes the nodes' agents follow this manager even if its store may be older than the
 	// previous manager's store, for example because it is a copy of that store's file. Without
@@ -169,12 +170,13 @@ type Limits struct {
 	// on the bucket have left unanswered. After that time, the connections of those commands are
 	// closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is how long a rebalance, failover or repair may take to announce its epoch on all
-	// nodes of a bucket. An epoch is the number that lets nodes refuse the commands of earlier
-	// operations. Default 30 s.
+	// Prepare is how long a rebalance, failover or repair may take to announce its epoch to all nodes
+	// of a bucket. Each such operation gets a higher epoch, and nodes that know it refuse the
+	// commands of earlier operations. Default 30 s.
 	//
-	// The actual timeout is never less than [dcp.Limits.PrepareTime], so that there is enough time
-	// to close the connections of takeovers that an earlier operation has abandoned.
+	// This phase also closes the connections of any takeovers that an earlier operation has
+	// abandoned. To leave enough time for that, the actual timeout is never less than
+	// [dcp.Limits.PrepareTime].
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
@@ -228,9 +230,10 @@ type Compaction struct {
 // Clients reject a map without such a port, so every map lists the manager as an extra
 // node without data.
 type Management struct {
-	// Listen is the host:port to listen on. Empty means a free port on 127.0.0.1, the same as last
-	// time if possible. Clients on other machines cannot reach that port, but they need it only if
-	// they wait for the whole cluster to be ready, rather than for a bucket.
+	// Listen is the host:port to listen on. If it is empty, the manager picks a free port on
+	// 127.0.0.1, and prefers the port that it used last time. Clients on other machines can't reach
+	// that address. They can still use a bucket, but they can't wait for the whole cluster to be
+	// ready.
 	Listen string
 	// Advertise is the host:port that clients are given, if it differs from Listen. It is required
 	// if Listen is a wildcard address.
@@ -277,9 +280,9 @@ type MoveLimits struct {
 	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress.
 	// Default 2 min.
 	//
-	// The replication has a stricter timeout of its own, which usually fires first. This timeout
-	// covers the cases in which the replication's response is lost, or the old active stays short
-	// of memory.
+	// This timeout is a fallback. The DCP replication that carries out the takeover has a stricter
+	// timeout, which usually fires first. That one doesn't help if the replication's response is
+	// lost, or if the old active stays short of memory.
 	Takeover time.Duration
 	// State is the timeout for changing the state of a copy, for deleting a copy, and for writing a
 	// vbucket's new chain to the store. Default 2 min.
@@ -290,8 +293,8 @@ type MoveLimits struct {
 	// covers the cases in which the replication's response is lost, or the node that sends the
 	// stream stays short of memory.
 	Stream time.Duration
-	// Missing is how long a move tolerates that the sending node doesn't know the move's connection
-	// or stream. That is normal for a moment after connecting. Default 10 s.
+	// Missing is how long a move keeps waiting while the producer reports that the move's connection
+	// or stream doesn't exist. Such a report is normal for a moment after connecting. Default 10 s.
 	Missing time.Duration
 	// CaughtUp is not a timeout, but a number of items. A backfill counts as done when the new copy
 	// lacks fewer than this many items; the takeover transfers the rest. Default 1000.

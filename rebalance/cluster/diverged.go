@@ -96,9 +96,9 @@ func (s SavedChanges) String() string {
 type KeptPromotion struct {
 	// Node is the node that has the diverged copies.
 	Node string `json:"node"`
-	// VBuckets selects the copies to promote. If it is empty, the promotion selects each diverged
-	// copy that is ahead of its active, meaning that more changes exist only on that copy than only
-	// on the active.
+	// VBuckets selects the copies to promote. If it is empty, every diverged copy that is ahead of
+	// its active is promoted. A copy is ahead if the changes that only it has outnumber the changes
+	// that only the active has.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 	// Confirm must be set, because the promotion hides from clients all changes that only the
 	// current actives have.
@@ -136,7 +136,7 @@ func (e *NoKeptCopyError) Error() string {
 // has. An operator has to decide what happens to them.
 type DivergedCopies struct {
 	Bucket string
-	// ByVB maps each vbucket to the nodes with such a copy.
+	// ByVB maps each affected vbucket to the nodes that have a diverged copy of it.
 	ByVB map[uint16][]string
 	// Copies says how far each copy has diverged. It is empty in reports of older releases.
 	Copies Divergence `json:",omitempty"`

@@ -35,9 +35,10 @@ var (
 	ErrRebalanceRunning = errors.New("a rebalance is running")
 	// ErrFailoverRunning means that a failover has to end first.
 	ErrFailoverRunning = errors.New("a failover is running")
-	// ErrMembersChanging means that a change of members has to finish first. Flushing or deleting a
-	// bucket and promoting a copy count as such changes too. These changes are usually short, so a
-	// call waits up to a minute for them before it fails with this error.
+	// ErrMembersChanging means that the call can't proceed until a membership change has finished.
+	// The same error is used while a bucket is being flushed or deleted, or a copy is being promoted.
+	// All these operations are usually short, so a call waits for up to a minute before it fails with
+	// this error.
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
 	// ErrExists means that the name of a new node, bucket, user, scope or collection is taken. Such
 	// an error always matches a second sentinel too: [ErrUserExists] for a user, store.ErrConflict
@@ -113,7 +114,7 @@ type StepTimeout struct {
 	Step Step
 	// WaitedFor says what the step was waiting for, and from which node.
 	WaitedFor string
-	// Limit is how long the step went without progress.
+	// Limit is the timeout that has expired: the step made no progress for this long.
 	Limit time.Duration
 }
 
@@ -166,7 +167,7 @@ func (e *NodeError) Unwrap() error { return e.Err }
 // AgentError means that a node's agent did not do what it was asked to do.
 type AgentError struct {
 	Node string
-	// Problem says why, such as "does not answer".
+	// Problem describes the agent's failure in a few words, such as "does not answer".
 	Problem string
 	// Refused means that the agent rejects this manager's commands, and will keep doing so until
 	// the cause is fixed.
@@ -202,7 +203,7 @@ func (e *AgentRestartedError) namedNode() string { return e.Node }
 // ReplacedError means that the agents now follow another manager. This manager has stopped and
 // makes no more changes.
 type ReplacedError struct {
-	// Node is the node whose agent reported the other manager.
+	// Node is the node whose agent has reported that it follows another manager.
 	Node string
 	// Copied means that the other manager works on a copy of this manager's store.
 	Copied bool
@@ -253,8 +254,8 @@ type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
 	Status string
-	// Waited is how long the move waited for the status to change; 0 for a status that is
-	// permanent.
+	// Waited is how long the move waited for the producer to report a different Status. It is 0 if
+	// the move failed at once, because that Status never changes.
 	Waited time.Duration
 }
 
@@ -297,10 +298,10 @@ func (e *ActiveCopy) Error() string {
 	return fmt.Sprintf("refused to delete the copy of vb %d: it is active", e.VB)
 }
 
-// Leftovers means that at the end of a rebalance, a bucket's copies or streams on the nodes were
-// not as the bucket's map requires.
+// Leftovers means that the check at the end of a rebalance has failed: the copies or streams that
+// the nodes have for a bucket don't match the bucket's map.
 type Leftovers struct {
-	// Problems has one line per difference, sorted.
+	// Problems has one line for each mismatch between the nodes and the map, sorted.
 	Problems []string
 }
 
@@ -384,10 +385,11 @@ func Causes(err error) []string {
 	return causes
 }
 
-// coversCauses reports whether err's text already covers all the errors that it wraps. That is so
-// if err rewords those errors, but its text still ends with the text of the root cause. Listing the
-// wrapped errors would then add nothing: to a reader, "connection refused" is one cause, however
-// many layers the standard library wraps it in.
+// coversCauses reports whether err's text makes it pointless to list the errors that err wraps,
+// starting with cause. That is the case if the text doesn't end with the text of cause, but does
+// end with the text of the root cause. err has then reworded the layers in between. For example,
+// "connection refused" is a single cause to a reader, however many errors the standard library
+// wraps it in.
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false
@@ -457,7 +459,8 @@ func listProblems[T any](problems []T, text func(T) string) string {
 // new chain, so nothing is lost.
 type VerifyError struct {
 	VB uint16
-	// Active is the node with the active, and Copied is the node with the new copy.
+	// Active is the node that has the vbucket's active copy. Copied is the node that has the new
+	// copy.
 	Active, Copied string
 	// Why says what differs.
 	Why string
@@ -488,7 +491,7 @@ func (e *NodeRestartedError) Error() string {
 // automatic one, and an operator has to start a rebalance to accept the loss.
 type LostVBuckets struct {
 	Bucket string
-	// VBs is sorted and not empty.
+	// VBs lists the lost vbuckets. It is sorted, and never empty.
 	VBs        []uint16
 	FailedOver []string
 }

@@ -19,7 +19,7 @@ type LoggedEvent struct {
 	// equivalent event, Type is the name that ns_server uses.
 	Type string
 	At   time.Time
-	// Run is the rebalance that the event belongs to.
+	// Run is the ID of the rebalance that the event belongs to.
 	Run    string
 	Bucket string
 	// HasVB means that the event is about one vbucket, whose number is in VB.
@@ -373,7 +373,8 @@ func (BucketDeleted) clusterEvent() {}
 func (BucketEdited) clusterEvent() {}
 
 type (
-	// FailoverStarted is published when a failover has been recorded, before anything changes.
+	// FailoverStarted is published when the manager has recorded a failover in the store, and is
+	// about to carry it out.
 	FailoverStarted struct {
 		ID    string
 		Nodes []string

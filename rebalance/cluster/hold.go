@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// hold is an error that explains why a vbucket is left unchanged. Its cause method returns the
-// reason without naming the vbucket.
+// hold is implemented by errors that explain why the manager leaves a vbucket unchanged instead of
+// repairing it. The method cause returns the explanation without the vbucket's number, so that
+// vbuckets with the same problem can be grouped.
 type hold interface {
 	error
 	cause() string
@@ -38,12 +39,12 @@ func (e *WaitingForNodes) cause() string {
 	return "no answer from " + strings.Join(e.Nodes, ", ")
 }
 
-// UnknownVBucket means that it is not known which copy of a vbucket will end up active. A takeover
-// was abandoned, but its connection could not be closed (fenced), so another copy may still become
-// active at any moment.
+// UnknownVBucket means that it is not known which copy of a vbucket will end up active. The manager
+// has given up on a takeover, but could not fence it, that is, close its connection. So the
+// takeover may still complete at any moment, and make another copy active.
 type UnknownVBucket struct {
 	VB uint16
-	// Nodes are those that could not be fenced, sorted.
+	// Nodes lists the nodes on which the takeover's connection could not be closed, sorted.
 	Nodes []string
 }
 
@@ -171,10 +172,13 @@ func (e *NoData) cause() string {
 // HoldKind is a short code for the reason why the janitor left a vbucket unchanged.
 type HoldKind string
 
-// The kinds of holds. Each kind stands for an error that has the details: HeldConflict for
-// [Conflict], HeldUnknown for [UnknownVBucket], HeldWaiting for [WaitingForNodes] or
-// [HistoryNeeded], HeldOrphaned for [OrphanedData], and HeldLost for [NoData]. HeldOther stands for
-// any other error.
+// The reasons for leaving a vbucket unchanged. Each stands for an error that has the details:
+//   - HeldConflict for [Conflict];
+//   - HeldUnknown for [UnknownVBucket];
+//   - HeldWaiting for [WaitingForNodes] or [HistoryNeeded];
+//   - HeldOrphaned for [OrphanedData];
+//   - HeldLost for [NoData];
+//   - HeldOther for any other error.
 const (
 	HeldConflict HoldKind = "conflict"
 	HeldUnknown  HoldKind = "unknown"

@@ -14,9 +14,9 @@ type CopyChoice struct {
 	// Confirm accepts that the other copies of these vbuckets are deleted, and rebuilt from the
 	// chosen ones.
 	Confirm bool `json:"confirm,omitempty"`
-	// AllowLoss accepts two kinds of loss. If a chosen copy has unreadable documents, those
-	// documents are deleted. If a copy that has left the chain may be the right one, that copy is
-	// given up. Since 1.0.
+	// AllowLoss accepts two kinds of data loss. First, if a chosen copy has unreadable documents,
+	// those documents are deleted. Second, a copy that is no longer in the vbucket's chain is given
+	// up, even if it may be the one with the correct documents. Since 1.0.
 	AllowLoss bool `json:"allow_loss,omitempty"`
 }
 
@@ -49,7 +49,7 @@ var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 // what would happen.
 var ErrChoiceNotConfirmed = errors.New("this needs confirmation")
 
-// ErrNotInSync means that rebalance.Cluster.KeepCopy was refused, because a replica could not be
-// shown to have all the changes of its active. That may be the chosen copy, or another copy of the
-// same vbucket.
+// ErrNotInSync means that rebalance.Cluster.KeepCopy was refused, because the manager could not
+// confirm that a replica has all the changes of its active. The replica in question may be the copy
+// that was chosen to be kept, or any other replica of the same vbucket.
 var ErrNotInSync = errors.New("may not be in sync")

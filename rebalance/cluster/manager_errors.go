@@ -20,7 +20,8 @@ type ClusterIdentity struct {
 // NodeTakenError means that a node belongs to another cluster. Nothing is changed on it.
 type NodeTakenError struct {
 	Node string
-	// Cluster is the other cluster's name, empty if it is not known.
+	// Cluster and UUID identify the cluster that the node belongs to. Cluster is its name, and is
+	// empty if the name is not known.
 	Cluster, UUID string
 	// Left means that the node used to belong to this manager's cluster. The other cluster has
 	// taken the node over, by a recovery or an adoption, and has replaced this cluster.
@@ -65,9 +66,10 @@ func (e *SameEngineError) Error() string {
 	return text
 }
 
-// TwoNamesError means that several members are the same KV engine. The engine is not managed until
-// all names but one are removed with rebalance.Cluster.RemoveNode. The buckets stay under the
-// remaining name.
+// TwoNamesError means that one KV engine is a member of the cluster under several names. The
+// manager leaves the engine alone until you remove all but one of those members, with
+// rebalance.Cluster.RemoveNode. The engine keeps its buckets, which then belong to the remaining
+// member.
 type TwoNamesError struct {
 	// Nodes are in the order in which they were added.
 	Nodes []string
@@ -81,10 +83,10 @@ func (e *TwoNamesError) Error() string {
 // AnotherManagerError means that another manager replicates the same bucket, so the two keep
 // closing each other's replications.
 type AnotherManagerError struct {
-	// Nodes are the nodes that closed this manager's connections in favour of the other
-	// manager's, sorted.
+	// Nodes lists the nodes that have closed a connection from this manager because the other manager
+	// opened one to replace it. It is sorted.
 	Nodes []string
-	// Err is the error of the first connection that was closed in this way.
+	// Err is the error of the first connection that was replaced by one of the other manager's.
 	Err error
 }
 
@@ -100,13 +102,13 @@ func (e *AnotherManagerError) Unwrap() error { return e.Err }
 // state than the store. rebalance.Cluster.Adopt brings the store up to date.
 type StoreOlderError struct {
 	Bucket, Node string
-	// Published is the version of the map on the node, and Stored is the version in the store.
-	// Published is zero if the newer state was found in the node's copy of vbucket VB rather than
-	// in a map.
+	// Published is the version of the map that the node hands out to clients, and Stored is the
+	// version of the map in the store. The evidence of newer state may also be the node's copy of a
+	// vbucket, rather than its map. Published is then zero, and VB is that vbucket.
 	Published, Stored store.Version
 	VB                uint16
-	// Rival means that another manager is running, and replicates the bucket. The newer state is
-	// then that manager's work.
+	// Rival means that another manager is running and replicating the bucket, which explains why the
+	// nodes have newer state than this manager's store.
 	Rival bool
 }
 

@@ -240,7 +240,8 @@ type NodeDisk struct {
 	// to measure it. If the buckets are on several file systems, Free refers to the one with the
 	// least room.
 	Free *uint64 `json:"free_bytes,omitempty"`
-	// Size is the size of the file system that Free refers to, 0 if it is unknown.
+	// Size is the total size of the file system whose free space is in Free. It is 0 if it is
+	// unknown.
 	Size uint64 `json:"size_bytes,omitempty"`
 }
 
@@ -266,8 +267,8 @@ type NodeDownError struct {
 	// Problem and Reason are as in the node's [NodeStatus].
 	Problem NodeProblem
 	Reason  string
-	// Err is the error with which the operation failed because of the node. It is nil if the
-	// operation was refused without being tried. It is not part of this error's text.
+	// Err is the error that the operation ran into when it tried to use the node. It is nil if the
+	// operation was refused without being tried. The text of a NodeDownError doesn't include Err.
 	Err error
 }
 

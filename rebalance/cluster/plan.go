@@ -75,7 +75,8 @@ type PlannedMove struct {
 	Kind MoveKind    `json:"kind"`
 	Old  vbmap.Chain `json:"old"`
 	New  vbmap.Chain `json:"new"`
-	// Items counts the documents in the active, nil if its node did not answer.
+	// Items is the number of documents in the vbucket's active copy. It is nil if the active's node
+	// did not answer.
 	Items *uint64 `json:"items,omitempty"`
 	// Files lists the nodes whose new copies are expected to be built by copying files. This is
 	// only a forecast: the rebalance decides again when it reaches the bucket.
@@ -85,7 +86,7 @@ type PlannedMove struct {
 	NoFiles map[string]string `json:"no_files,omitempty"`
 }
 
-// NodePlan counts the copies on one node.
+// NodePlan counts one node's copies of a bucket's vbuckets, before and after a planned rebalance.
 type NodePlan struct {
 	ActivesBefore  int `json:"actives_before"`
 	ActivesAfter   int `json:"actives_after"`

@@ -31,8 +31,9 @@ type Progress struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Items counts the documents to be copied by all moves planned so far.
 	Items Amount `json:"items"`
-	// Bytes is the traffic of the moves so far. Engines do not report the size of a vbucket, so
-	// Bytes.Total equals Bytes.Done, and Bytes.Known is never Counted.
+	// Bytes is how much data the moves have transferred so far. The eventual total is unknown,
+	// because engines don't report the size of a vbucket. So Bytes.Total always equals Bytes.Done,
+	// and Bytes.Known is never [Counted].
 	Bytes Amount `json:"bytes"`
 	// Rate is averaged over the last two minutes, or over the last twenty moves if they
 	// took longer.
@@ -55,7 +56,7 @@ type Progress struct {
 // State is what the cluster is doing.
 type State string
 
-// The states. The janitor runs automatically only in [Idle].
+// The states of a cluster. The janitor only runs automatically while the cluster is [Idle].
 const (
 	Idle        State = "idle"
 	Rebalancing State = "rebalancing"
@@ -142,7 +143,7 @@ func (m MoveStatus) String() string {
 // Stuck describes a rebalance that makes no progress: no move begins, ends or reaches its next
 // step, and no new copy advances.
 type Stuck struct {
-	// Since is when something last advanced.
+	// Since is when the rebalance last made any progress.
 	Since time.Time `json:"since"`
 	// Stage and Bucket say where the rebalance is stuck. Moves are the running moves.
 	Stage  Stage        `json:"stage"`
@@ -173,9 +174,9 @@ const (
 	StepStream Step = "stream"
 	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
-	// StepPersist waits until the new copies have written all of the active's data to disk. So that
-	// the disks can keep up, the next vbucket's backfill normally waits for this step too. It only
-	// starts earlier if this vbucket has little data.
+	// StepPersist waits until the new copies have written all of the active's data to disk. The
+	// backfill of the next vbucket normally doesn't start until this step has ended, so that the
+	// disks can keep up. If this vbucket has little data, the next backfill doesn't wait.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for a majority of the new chain as well as of the old
 	// chain, so that they are safe in both.

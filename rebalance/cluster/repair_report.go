@@ -43,8 +43,9 @@ type JanitorBucketReport struct {
 	// Discarded lists the diverged copies that were deleted, as allowed by
 	// rebalance.DiscardDiverged.
 	Discarded map[uint16][]string `json:"discarded,omitempty"`
-	// KeptChanges and DiscardedChanges count the changes by which the kept and the discarded copies
-	// diverge from their actives.
+	// KeptChanges has an entry for each copy in Kept, and DiscardedChanges for each copy in
+	// Discarded. An entry counts the changes that only the copy has, and those that only its active
+	// has.
 	KeptChanges      Divergence `json:"kept_changes,omitempty"`
 	DiscardedChanges Divergence `json:"discarded_changes,omitempty"`
 	// Losses are changes that may be missing because every node that had them was killed and
@@ -121,9 +122,9 @@ type FailoverReport struct {
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
-	// Warning has a line for each bucket that is left with too few copies, and says which writes
-	// will fail. It is only set in the report that a call for a failover or for its check returns.
-	// Since 0.9.
+	// Warning has a line for each bucket that is left with too few copies, and says which writes will
+	// fail. It is only set in a report that is returned directly to the caller who asked for the
+	// failover, or for a check of it. Since 0.9.
 	Warning string `json:"warning,omitempty"`
 	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
 	// Cause is the text of Err, one entry per wrapped error.
@@ -162,9 +163,10 @@ type BucketFailover struct {
 	// copy. Because the request allowed it, the copy was made active although documents are missing
 	// from it.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
-	// InDoubt lists the vbuckets whose new active is unreadable, or differs from another copy that
-	// may be the right one. It is sorted. The failover only promotes such a copy if there is no
-	// good copy that is equally sure to have all durable writes. Since 1.0.
+	// InDoubt lists the vbuckets whose new active may have wrong data, sorted. Such an active is
+	// unreadable, or differs from another copy that may be the correct one. The failover prefers a
+	// copy without these problems, but only if that copy is just as certain to have all durable
+	// writes. Since 1.0.
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Losses are changes that may have been lost in the failover. The request had
 	// accepted that risk.
@@ -175,7 +177,7 @@ type BucketFailover struct {
 	Refused map[uint16]error `json:"-"`
 	// Errs are failures of individual nodes and steps. The janitor completes what they left undone.
 	Errs []error `json:"-"`
-	// Reasons is Refused as text, Problems is Errs as text.
+	// Reasons has the errors of the field Refused as text, and Problems has those of the field Errs.
 	Reasons  map[uint16]string `json:"refused,omitempty"`
 	Problems []string          `json:"problems,omitempty"`
 }
@@ -211,9 +213,10 @@ type UnsafeFailover struct {
 	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack
 	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
-	// HandedOver lists, by bucket, the nodes that may have older copies of the vbuckets in Lost.
-	// These nodes have left the bucket in a handover, so their copies lack all writes since then.
-	// If the failover goes ahead, those older copies are used when their nodes return.
+	// HandedOver lists, by bucket, the nodes that may still have outdated copies of the vbuckets in
+	// Lost. These nodes handed their actives over before a clean stop, so their copies lack all later
+	// writes. If the failover goes ahead, the vbuckets fall back to those outdated copies when the
+	// nodes return.
 	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
@@ -244,32 +247,33 @@ func (e *UnsafeFailover) Losses() string {
 // PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their
 // copies has those changes.
 type PossibleLoss struct {
-	// Since is the earliest time at which a missing change may have been made. It is [Unwatched]
-	// (the Unix epoch) if that time is unknown.
+	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the
+	// Unix epoch) if that time is unknown.
 	//
-	// Since is only the zero time in a loss that an earlier release has reported. Such a loss
-	// concerns the changes that were made just before the copies were lost, or since the copies
-	// were cut off.
+	// Earlier releases may report a loss with the zero time here. The missing changes are then those
+	// from just before the copies were lost, or from the time since the copies were cut off.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed. It is zero if the loss hasn't happened yet, as in the
 	// error of a failover that was refused.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that only the latest durable writes are at risk. A remaining copy is in sync,
-	// but the copies that would be given up form a majority of the chain, so they may have
-	// acknowledged durable writes without it. [FailoverRequest.RiskDurable] accepts such a loss.
-	// InSync is only set for a loss that hasn't happened yet.
+	// InSync means that the vbuckets would keep a copy that is in sync, so that only the latest
+	// durable writes are at risk. Those writes are at risk because the copies being failed over form
+	// a majority of the chain, and so could acknowledge a write before the remaining copy had it.
+	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set for a loss that hasn't
+	// happened yet.
 	InSync bool `json:"in_sync,omitempty"`
-	// Reason explains a loss that is not evident from the map, for example if the active may be
-	// counting acknowledgements from copies that are no longer in its chain. It is empty otherwise.
+	// Reason explains why changes may be lost, if the map alone doesn't show that. Otherwise it is
+	// empty. For example, the active may still count acknowledgements from copies that have left its
+	// chain, so a durable write may be missing from the replicas that the map lists.
 	Reason string `json:"reason,omitempty"`
 	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were
 	// recreated empty.
 	Emptied bool `json:"emptied,omitempty"`
 }
 
-// Unwatched stands for an unknown time in a [PossibleLoss].
+// Unwatched is the value of [PossibleLoss].Since if it is not known when the missing changes began.
 var Unwatched = time.Unix(0, 0).UTC()
 
 // String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21

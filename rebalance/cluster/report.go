@@ -67,7 +67,8 @@ type Report struct {
 	Moves        int `json:"moves"`
 	// Fraction is how far the rebalance got, from 0 to 1.
 	Fraction float64 `json:"fraction"`
-	// Items is the number of documents that the new copies need, if they were counted.
+	// Items counts the documents that the rebalance has to copy to build its new copies. Items.Known
+	// says whether that count is available and complete.
 	Items Amount `json:"items"`
 	// Bytes is the traffic of the moves, as in [Progress].
 	Bytes Amount `json:"bytes"`
@@ -105,8 +106,8 @@ type ReportNodes struct {
 	// Keep are the nodes that should have data afterwards, and Eject the nodes that should not.
 	Keep  []string `json:"keep_nodes"`
 	Eject []string `json:"eject_nodes"`
-	// Failed are the nodes that had been failed over before the rebalance, and Delta the nodes that
-	// had been added back.
+	// Failed lists the nodes that had been failed over when the rebalance began. Delta lists the
+	// nodes that had been added back after a failover.
 	Failed []string `json:"failed_nodes"`
 	Delta  []string `json:"delta_nodes"`
 }
@@ -120,28 +121,29 @@ type BucketReport struct {
 	Started      time.Time `json:"started"`
 	Ended        time.Time `json:"ended"`
 	Took         Seconds   `json:"took_s"`
-	// Nodes gives, for each node, the completed fraction of its moves, from 0 to 1.
+	// Nodes maps each node to the fraction, from 0 to 1, of that node's moves that were completed.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
-	// Evicts estimates how many documents the bucket evicts to make room for all planned moves, if
-	// the bucket is a cache (see [AutoDelete]). The estimate is made before the moves start. A
-	// count at the end would be too low, because engines go on evicting after a rebalance.
-	// Since 0.8.
+	// Evicts is only set if the bucket is a cache (see [AutoDelete]). It estimates how many documents
+	// the bucket has to evict to make room for the new copies. It is a forecast from before the
+	// moves, and not a count. A count at the end of the rebalance would be too low, because engines
+	// go on evicting afterwards. Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
 	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are
 	// unchanged, so the nodes in those chains still serve the bucket.
 	Aborted []uint16 `json:"aborted,omitempty"`
-	// InDoubt are the vbuckets that didn't get their planned chains, because their copies differ or
-	// are unreadable. Since 1.0.
+	// InDoubt lists the vbuckets that the rebalance did not move to their planned chains, because
+	// their copies have different documents, or have documents that can't be read. Since 1.0.
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Steps summarises the duration of each step across all moves, including unfinished moves.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`
-	// Move summarises the durations of the completed moves.
+	// Move summarises how long a whole move took, over all the moves that were completed.
 	Move StepSummary `json:"move"`
-	// Items is the number of documents that the new copies need, if they were counted.
+	// Items counts the documents that the rebalance has to copy to build this bucket's new copies.
+	// Items.Known says whether that count is available and complete.
 	Items Amount `json:"items"`
 	// VBuckets are the moves that were started. If the rebalance has very many moves in total, only
 	// the failed and the slowest ones are listed; Omitted counts the rest.

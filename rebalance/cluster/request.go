@@ -21,9 +21,10 @@ type Request struct {
 	// they would receive.
 	Force bool
 	// Remove lists nodes to remove from the cluster once the rebalance is complete, as
-	// rebalance.Cluster.RemoveNode does. Keep must not include these nodes. A node is not removed
-	// if it still holds a bucket that was not part of the rebalance. If it can't be removed for any
-	// other reason, the rebalance fails.
+	// rebalance.Cluster.RemoveNode does. Keep must not include these nodes.
+	//
+	// A node that still holds a bucket that was not part of the rebalance simply stays in the
+	// cluster. If a node can't be removed for any other reason, the rebalance fails.
 	Remove []string
 	// RebuildOnly limits the rebalance to building the missing replicas. It builds them on the
 	// nodes that already have copies of each bucket. The disks of all those nodes share the work,

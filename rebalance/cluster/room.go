@@ -78,8 +78,8 @@ func (r NodeRoom) String() string {
 // NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for
 // the copies that they would get. Nothing has changed. [Request].Force starts the rebalance anyway.
 type NoRoomError struct {
-	// Short lists the nodes that have too little room, with the verdict [RoomShort]. It
-	// is not empty.
+	// Short has an entry for each node that has too little room. The verdict of every entry is
+	// [RoomShort], and there is at least one entry.
 	Short []NodeRoom
 }
 

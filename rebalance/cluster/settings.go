@@ -89,10 +89,11 @@ const (
 type Eviction string
 
 const (
-	// ValueEviction keeps all keys in memory, so the keys must fit into the quota.
+	// ValueEviction evicts only the values of documents. All keys stay in memory, so they must fit
+	// into the bucket's quota.
 	ValueEviction Eviction = "value_only"
-	// FullEviction removes keys too. It allows far more documents, but looking up a missing key may
-	// need a disk read.
+	// FullEviction evicts keys as well as values from memory. The bucket can then hold far more
+	// documents, but even looking up a key that doesn't exist may need a disk read.
 	FullEviction Eviction = "full_eviction"
 	// FailNewData makes a full ephemeral bucket refuse writes.
 	FailNewData Eviction = "fail_new_data"
@@ -128,8 +129,9 @@ type BucketEdit struct {
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Copy is how later rebalances build new copies.
 	Copy *CopyMethod `json:"copy,omitempty"`
-	// Eviction can't change a bucket's eviction policy. It only settles which policy is right, if
-	// the bucket's engines use different policies and the store has not recorded one yet.
+	// Eviction is only for a bucket whose engines disagree about the eviction policy, while the store
+	// has not recorded one yet. It says which of their policies is the right one. It can't be used to
+	// change a bucket's policy.
 	Eviction Eviction `json:"eviction,omitempty"`
 
 	BucketSettings
@@ -165,15 +167,15 @@ type BucketChange struct {
 	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving lists the nodes in Waiting that may still be serving clients after a flush, because
-	// they may only be cut off from the manager. When the manager reaches such a node, it also
-	// erases the writes that the node has acknowledged since the flush, and reports that in
-	// [BucketStatus].Losses.
+	// Serving lists the nodes in Waiting that may still be serving clients from their unflushed data.
+	// Such a node may be running, and merely cut off from the manager. When the manager reaches it
+	// again, the delayed flush also erases the writes that the node has acknowledged in the meantime.
+	// The manager reports those writes in [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
-	// Limits has warnings about the change, one for each restriction that follows from the new
-	// number of replicas, as in [BucketStatus]. It also warns if the new quota is too low for the
-	// bucket's data on some node. After a raise of the maximum TTL, it warns that existing
-	// documents still expire by the old limit.
+	// Limits has warnings about the consequences of the change. They cover the restrictions that
+	// follow from a new number of replicas, as in [BucketStatus].Limits, and a new quota that is too
+	// low for the bucket's data on some node. If the maximum TTL was raised, one warning says that
+	// existing documents still expire by the old limit.
 	Limits []string `json:"limits,omitempty"`
 }
 

@@ -17,17 +17,17 @@ type Status struct {
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
 	// Returns lists the failed-over nodes that will be added back automatically.
 	Returns []Return `json:"returns,omitempty"`
-	// Failbacks names the nodes to which the manager will move actives back automatically. These
-	// nodes have lost their actives in a crash or an interrupted handover, without having been
-	// failed over.
+	// Failbacks names the nodes that will get their actives back automatically. These nodes were not
+	// failed over, but their actives have moved to other nodes, after a crash or during a handover
+	// that was interrupted.
 	Failbacks []string `json:"failbacks,omitempty"`
 	// Stopping names the nodes that have announced a clean stop of their engine. A node is listed
 	// until it has handed its actives over, or has stopped.
 	Stopping []string `json:"stopping,omitempty"`
 
-	// Incidents lists the automatic failovers and the refused ones of the last day, newest first.
-	// Older incidents, and failovers that were part of a handover, are only included if they still
-	// need an operator's action.
+	// Incidents lists the last day's automatic failovers, including those that the manager refused to
+	// carry out, newest first. An older incident is listed too if it still needs an operator's
+	// action. The planned failover of a handover is only listed if it needs such action.
 	Incidents []Incident `json:"incidents,omitempty"`
 
 	// Saved says where the changes of diverged copies were saved in the last week, newest first.
@@ -66,19 +66,20 @@ type Status struct {
 	// the nodes are up. These problems keep the cluster from being [Healthy], but they neither
 	// cause nor prevent a failover or a rebalance. Since 1.3.
 	ClientProblems []HealthProblem `json:"client_problems,omitempty"`
-	// Contested lists the members that the manager leaves unchanged, because of a conflict over
-	// their KV engines. Such an engine belongs to another cluster, is a member under two names, or
-	// has its own documents in a bucket that it has served without a manager.
+	// Contested lists the members that the manager leaves unchanged, because of a conflict over their
+	// KV engines. There are three kinds of conflict. The engine may belong to another cluster. It may
+	// be a member under two names. Or it may have served a bucket without a manager, and so have
+	// documents of its own in that bucket.
 	Contested []ContestedMember `json:"contested,omitempty"`
 	// UsersBehind lists the nodes that have not confirmed the latest change to the users, as in
 	// [Users].Behind.
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing lists the flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// Advice says what an operator should do. If nodes are full or not running, it is about those
-	// nodes. Once all nodes are running, it is about failed-over nodes, and about replicas that are
-	// missing or lagging. Each entry is one step, and some entries may be alternatives to each
-	// other.
+	// Advice says what an operator should do next. While any nodes are full or not running, the
+	// advice deals with those nodes. Once all nodes are running, it deals with failed-over nodes, and
+	// with replicas that are missing or lagging. Each entry is one action. Some entries may be
+	// alternatives, of which only one is needed.
 	Advice []Remedy `json:"advice,omitempty"`
 	// Unsafe is set if failing over the nodes that are down would lose data. It names those nodes,
 	// and describes the data. It lists all affected vbuckets, whereas Advice may name only the
@@ -97,8 +98,8 @@ type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Nodes   []string `json:"nodes"`
-	// Serving lists the nodes in Nodes that may still be serving clients after a flush, as in
-	// [BucketChange].
+	// Serving is only set for a flush. It lists those of Nodes that may merely be cut off from the
+	// manager, and so may still be serving clients: see [BucketChange].Serving.
 	Serving []string `json:"serving,omitempty"`
 }
 
@@ -140,8 +141,8 @@ type BucketStatus struct {
 	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
 	// Since 1.3.
 	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
-	// OutOfMemory lists the servers on which the bucket lacks memory, if lack of memory is the only
-	// reason why they are full. Since 1.3.
+	// OutOfMemory lists the nodes that count as full because this bucket has run out of memory on
+	// them. It leaves out nodes that are also full for another reason, such as their disk. Since 1.3.
 	OutOfMemory []string `json:"out_of_memory,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
@@ -149,17 +150,18 @@ type BucketStatus struct {
 	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but
 	// was not deleted because it has data that the active lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// KeptChanges counts the changes by which the diverged copies diverge from their actives.
+	// KeptChanges says how far the copies in Kept have diverged. For each copy, it counts the changes
+	// that only the copy has, and those that only its active has.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses lists the possible losses of acknowledged changes from the last few days. If vbuckets
 	// had to be recreated empty, that loss stays listed until an operator acknowledges it.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
-	// Comparison is the state of the background comparison, and lists the copies that are known to
-	// differ or to be unreadable. It is nil if there is nothing to report: no such copies are
-	// known, and the bucket isn't being compared, because the background comparison is off or the
-	// bucket has no replicas.
+	// Comparison is the state of the background comparison of the bucket's copies. It also lists the
+	// copies that are known to differ or to be unreadable. It is nil if no such copies are known and
+	// the bucket isn't being compared. A bucket isn't compared if it has no replicas, or if the
+	// background comparison is off.
 	Comparison *Comparison `json:"comparison,omitempty"`
 }
 
@@ -173,15 +175,17 @@ type MapSummary struct {
 	// Lost counts the vbuckets without an active. Short counts those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets whose active copy doesn't serve clients although its engine is
-	// running. Either the engine has yet to load the bucket, or the manager keeps the copy offline
-	// until another node, which is down, has returned or has been failed over.
+	// Dead counts the vbuckets whose active copy doesn't serve clients, although its engine is
+	// running. That has two possible causes. The engine may not have loaded the bucket yet. Or the
+	// manager may be keeping the copy offline while it waits for another node, which is down, to
+	// return or to be failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// AwaitingDisk counts, for each node, the vbuckets that acknowledge no durable writes until the
-	// node has persisted its replica. That is usual for a moment after a backfill.
+	// AwaitingDisk maps each node to the number of vbuckets whose durable writes are waiting for that
+	// node's disk. Such a vbucket acknowledges no durable writes until the node has written its
+	// replica to disk. That is normal for a moment after a backfill.
 	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
 	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or
 	// has not recently been confirmed to keep up with its active. The copies are polled every 2 s.
@@ -207,8 +211,9 @@ type HeldVBucket struct {
 	// Cause is the text of Reason without the vbucket's number, so that vbuckets can be grouped by
 	// cause. It is empty if the reason is specific to this vbucket.
 	Cause string `json:"cause,omitempty"`
-	// Node is a node that the janitor is waiting for. If it is waiting for several, and some of
-	// them are down, Node is one of those. It is only set in a [Status]. Since 1.3.
+	// Node is a node that the janitor is waiting for before it can repair the vbucket. If the janitor
+	// is waiting for several nodes, one that is down is preferred. This field is only set in a
+	// [Status]. Since 1.3.
 	Node string `json:"node,omitempty"`
 }
 
@@ -252,8 +257,8 @@ const (
 // PendingRetry is a failed rebalance that will be retried, or is being retried.
 type PendingRetry struct {
 	State RetryState `json:"retry_rebalance"`
-	// RebalanceID is the ID of the rebalance that failed first. Each retry has the same ID in
-	// [Report].RetryOf.
+	// RebalanceID is the ID of the original rebalance, whose failure led to the retries. The report
+	// of each retry has this ID in [Report].RetryOf.
 	RebalanceID string        `json:"rebalance_id"`
 	Type        RebalanceType `json:"type"`
 	// AttemptsRemaining counts the retries that have not started.
@@ -262,7 +267,8 @@ type PendingRetry struct {
 	At time.Time `json:"at"`
 	// RetryAfter is the time left until the next retry starts.
 	RetryAfter Seconds `json:"retry_after_secs"`
-	// Keep and Buckets are as in the request. Nodes are the nodes of a graceful failover.
+	// Keep and Buckets are the fields of those names in the failed rebalance's [Request]. If it was a
+	// graceful failover, Nodes lists the nodes to fail over.
 	Keep    []string `json:"keep,omitempty"`
 	Buckets []string `json:"buckets,omitempty"`
 	Nodes   []string `json:"nodes,omitempty"`
@@ -272,25 +278,29 @@ type PendingRetry struct {
 // commands. Between two of those commands, the cluster can look as if it could spare a machine
 // although it can't. So no machine gets permission to stop while a replacement is unfinished.
 type Replacement struct {
-	// Unfinished is false if there is no such replacement.
+	// Unfinished means that a replacement of machines has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 
 // RollingRestart records that a program is restarting all engines, one after another. The manager
-// doesn't carry out the restart, but takes it into account while it is unfinished. No machine gets
-// permission to stop. A handover waits while the restart has a node out of the map, and while an
-// operator's rebalance is running.
+// doesn't carry out the restart itself, but the record changes how it treats machines that want to
+// stop.
+//
+// While the rolling restart is unfinished, no machine gets permission to stop. A node's handover
+// also has to wait during that time if the rolling restart has taken a node out of the map, or if
+// an operator's rebalance is running.
 type RollingRestart struct {
-	// Unfinished is false if there is no such restart.
+	// Unfinished means that a rolling restart has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`
-	// Run means that the restart runs a command on each machine. The text of that command is not
-	// recorded, because it may contain secrets.
+	// Run means that the rolling restart was given a command to run on each machine. The text of that
+	// command is not recorded, because it may contain secrets.
 	Run bool `json:"run,omitempty"`
 	// Reboot means that whole machines restart.
 	Reboot bool `json:"reboot,omitempty"`
 	// InPlace means that the nodes are restarted without being failed over first, so they stay in
 	// the map.
 	InPlace bool `json:"in_place,omitempty"`
-	// Node is the last node that the restart has begun to fail over, if any. Since 1.3.
+	// Node is the node whose failover the rolling restart has started most recently. It is empty if
+	// there is none. Since 1.3.
 	Node string `json:"node,omitempty"`
 }

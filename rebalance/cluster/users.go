@@ -27,10 +27,9 @@ type User struct {
 // Users are the accounts of applications, sorted by name.
 type Users struct {
 	Users []User `json:"users"`
-	// Behind lists the nodes that have not confirmed the latest change to the users, with the
-	// reason for each node. These nodes may still accept old passwords and roles. A failed-over
-	// node is only listed while it still serves a bucket. Nodes aren't listed for a change whose
-	// call has not returned yet.
+	// Behind maps each node that has not confirmed the latest change to the users to the reason for
+	// that. These nodes may still accept old passwords and roles. A failed-over node is only listed
+	// while it still serves a bucket. A change only counts once the call that made it has returned.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

@@ -12,7 +12,7 @@ type VerifyRequest struct {
 	// nodes read all copies, two vbuckets at a time. If a value is resident in memory, the node
 	// takes it from there, so damage to that value on disk goes unnoticed.
 	Documents bool
-	// Values also compares the values, which the nodes then have to send.
+	// Values compares the values of the documents too. For that, the nodes have to send all values.
 	Values bool
 }
 
@@ -32,8 +32,8 @@ type VerifyReport struct {
 	// DocumentsRead is the number of documents read, summed over all copies.
 	Compared      string `json:"compared"`
 	DocumentsRead int    `json:"documents_read,omitempty"`
-	// Differences are the replicas that do not equal their active, or could not be
-	// compared, by vbucket.
+	// Differences lists the replicas that differ from their active or could not be compared. It is
+	// sorted by vbucket.
 	Differences []ReplicaDifference `json:"differences,omitempty"`
 }
 
@@ -96,7 +96,8 @@ const (
 type Comparison struct {
 	// Completed is when the last complete pass ended; zero if there was none.
 	Completed time.Time `json:"completed,omitzero"`
-	// Overdue means that no pass has been completed for twice the time in [Config].VerifyInterval.
+	// Overdue means that the background comparison has not completed a pass over the bucket for twice
+	// as long as [Config].VerifyInterval.
 	Overdue bool `json:"overdue,omitempty"`
 	// Problem says why the comparison is waiting, or why a vbucket could not be compared.
 	Problem string `json:"problem,omitempty"`
@@ -114,7 +115,8 @@ type DifferingCopies struct {
 	Kind      DifferenceKind `json:"kind"`
 	Documents int            `json:"documents"`
 	Keep      string         `json:"keep,omitempty"`
-	// Outside is a node whose copy may be the right one, but has left the chain. Since 1.0.
+	// Outside is a node whose copy is no longer in the vbucket's chain, but may be the one with the
+	// correct documents. It is empty if there is no such node. Since 1.0.
 	Outside string `json:"outside,omitempty"`
 }
 
