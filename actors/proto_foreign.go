@@ -59,14 +59,15 @@ type actorProcess struct {
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
 	mailbox *actorMailbox
-	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is not
-	// supported.
+	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is
+	// not supported.
 	unsupported error
 	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process to be
 	// forwarded to the actor. It is one higher until Init returns.
 	//
-	// While backlog is 0, there is no earlier message to overtake, so senders bypass the process and
-	// post directly to the actor's mailbox. That mailbox may block them, or drop or reorder messages.
+	// While backlog is 0, there is no earlier message to overtake, so senders bypass the process
+	// and post directly to the actor's mailbox. That mailbox may block them, or drop or reorder
+	// messages.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.
@@ -287,8 +288,8 @@ func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
 		ap.calls.Delete(call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
-			// If the actor is gone, don't answer: the call will fail with the actor's exit reason, which
-			// says more than ErrDeadLetter.
+			// If the actor is gone, don't answer: the call will fail with the actor's exit reason,
+			// which says more than ErrDeadLetter.
 			if _, alive := ap.actors.ProcessRegistry.GetLocal(ap.pid.Id); alive {
 				from.Fail(actor.ErrDeadLetter)
 			}

@@ -28,8 +28,8 @@ type actorMailbox struct {
 	watchers actor.PIDSet
 	// inHand is the message that is being handled. It stays set after a panic.
 	inHand any
-	// stopping and stopped mean that the actor has begun and finished stopping. abandoned means that
-	// it crashed in between, so that Proto.Actor never finished stopping it.
+	// stopping and stopped mean that the actor has begun and finished stopping. abandoned means
+	// that it crashed in between, so that Proto.Actor never finished stopping it.
 	stopping, stopped, abandoned bool
 }
 
@@ -75,9 +75,9 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 	returned := false
 	defer func() {
-		// Proto.Actor runs the continuation of a ReenterAfter as a system message. If the continuation
-		// panics, the context still holds the request that it should have answered. Save that request,
-		// so that handleCrash can have it answered with the exit reason.
+		// Proto.Actor runs the continuation of a ReenterAfter as a system message. If the
+		// continuation panics, the context still holds the request that it should have answered.
+		// Save that request, so that handleCrash can have it answered with the exit reason.
 		if !returned && m.context.Sender() != nil {
 			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
 		}

@@ -286,8 +286,8 @@ type supervisingContext interface {
 type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
-	// key is the key of the actor's journal: the actor's ID, with the name of the process in place of
-	// the part that was generated for this incarnation. It is the ID that the actor would have
+	// key is the key of the actor's journal: the actor's ID, with the name of the process in place
+	// of the part that was generated for this incarnation. It is the ID that the actor would have
 	// without a supervisor.
 	key string
 	// process is the actor's entry in the registry, through which a successor stops it.

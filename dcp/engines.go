@@ -107,9 +107,9 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// expelPolls is how many times expel polls the engine's list of connections before it opens
-	// replacement connections again. Our own replacements also appear in the list briefly, and
-	// can't be distinguished from the old connections.
+	// After expel has replaced the old connections, it polls the engine until none is left. If some
+	// are still there after expelPolls polls, it replaces them again. It doesn't do that at once,
+	// because the engine briefly lists our own replacements too, and they look like the old ones.
 	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )

@@ -110,7 +110,8 @@ func (t *traffic) lastHeard(consumer string) map[string]time.Time {
 	return last
 }
 
-// follow switches to counting next, the relay of the replication's new connections.
+// follow is called when the replication has new connections, and so a new relay. It keeps the
+// totals so far, and from then on adds the traffic that passes through the new relay.
 func (r *replicationTraffic) follow(next *relay.Relay) {
 	r.all.mu.Lock()
 	defer r.all.mu.Unlock()

@@ -125,8 +125,8 @@ type HandOverOptions struct {
 	//
 	// The handover doesn't begin until the cluster is [Settled] and all other machines are healthy:
 	// none may have a problem with its node, disk, agent, manager or etcd member. Until then, the
-	// request moves no vbuckets and delays no other work. The call only succeeds once the other nodes
-	// have all of this node's writes on disk.
+	// request moves no vbuckets and delays no other work. The call only succeeds once the other
+	// nodes have all of this node's writes on disk.
 	//
 	// If a problem arises during the handover, the call fails. The node then gets its actives back,
 	// but only once all other nodes of the bucket are up.

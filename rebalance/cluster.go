@@ -74,8 +74,8 @@ type Cluster struct {
 	log    *slog.Logger
 	system *actors.System
 	store  catalog.SettlingStore
-	// actorSystem is the Proto.Actor system that the program can see. It is nil until the program has
-	// either configured one or called [Cluster.ActorSystem].
+	// actorSystem is the Proto.Actor system that the program can see. It is nil until the program
+	// has either configured one or called [Cluster.ActorSystem].
 	actorSystem atomic.Pointer[actor.ActorSystem]
 	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is nil until this
 	// manager raises the store's format, so that an older release can no longer open the store.

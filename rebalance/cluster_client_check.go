@@ -26,8 +26,8 @@ func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true, IsOptional: isDefault}
 	managementHost, _, _ := net.SplitHostPort(management.Addr)
 	for _, node := range c.members.Active() {
-		// Don't check a node whose agent doesn't answer. The manager may be cut off from that machine,
-		// so a failed check wouldn't show that clients can't reach it.
+		// Don't check a node whose agent doesn't answer. The manager may be cut off from that
+		// machine, so a failed check wouldn't show that clients can't reach it.
 		n := c.health.Node(node.Name)
 		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = n.State == NodeUp && n.Problem != NodeNoAgent
 		if host, _, _ := net.SplitHostPort(node.Addr); host == managementHost && management.Node == "" {

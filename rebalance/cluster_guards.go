@@ -135,8 +135,8 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	moves := map[Node]string{}
 	for _, member := range doc.Members {
 		i := slices.IndexFunc(changed, func(n Node) bool { return n.Name == member.Name })
-		// Skip a member whose old address goes to another member, as when two members swap addresses.
-		// The janitor sorts that out: it tells their engines apart by their copies.
+		// Skip a member whose old address goes to another member, as when two members swap
+		// addresses. The janitor sorts that out: it tells their engines apart by their copies.
 		if i >= 0 && !slices.ContainsFunc(changed, func(n Node) bool { return n.Addr == member.Addr }) {
 			moves[member.Node] = changed[i].Addr
 		}
@@ -144,8 +144,8 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	if len(moves) == 0 {
 		return nil
 	}
-	// The check has to log in to the engines, which may only be possible through their agents. So it
-	// runs in a temporary manager, which knows the stored members and can reach their agents.
+	// The check has to log in to the engines, which may only be possible through their agents. So
+	// it runs in a temporary manager, which knows the stored members and can reach their agents.
 	config.Name = ""
 	config.Metrics = nil
 	config.ActorSystem = nil

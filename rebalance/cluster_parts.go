@@ -221,8 +221,9 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	return bucketworker.New(bucketworker.Options{
 		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
 			Connections: c.config.Connections,
-			// Give the workers a longer timeout for state changes than the moves have. If a state change
-			// hangs, the move's watchdog then fires first, and its error is the more helpful one.
+			// Give the workers a longer timeout for state changes than the moves have. If a state
+			// change hangs, the move's watchdog then fires first, and its error is the more helpful
+			// one.
 			Limits: workercmd.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,

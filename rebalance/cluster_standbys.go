@@ -45,8 +45,8 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	c.log.With("part", "store").Error("stepping_down", "err", why)
 	c.root.Exit(why)
 	timing.Sleep(ctx, nodes.StepDownTimeout) // ctx ends as soon as all processes have stopped
-	// Close the store to release the leader's lease. An open store would keep renewing the lease, so
-	// no standby could take over, although this manager has stopped working.
+	// Close the store to release the leader's lease. An open store would keep renewing the lease,
+	// so no standby could take over, although this manager has stopped working.
 	if err := shared.Close(); err != nil {
 		c.log.With("part", "store").Warn("store_not_closed", "err", err)
 	}

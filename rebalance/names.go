@@ -127,8 +127,8 @@ type BucketSizeError = cluster.BucketSizeError
 // paused. See [cluster.BucketStateError].
 type BucketStateError = cluster.BucketStateError
 
-// BucketTakenError means that a node has the bucket already and another manager publishes its map.
-// See [cluster.BucketTakenError].
+// BucketTakenError means that a node already has the bucket, and that another manager publishes the
+// bucket's map. See [cluster.BucketTakenError].
 type BucketTakenError = cluster.BucketTakenError
 
 // ChainChanged is published when a vbucket's chain changes in the current map. See
@@ -226,8 +226,8 @@ type FailoverEnded = cluster.FailoverEnded
 // FailoverError lists what a failover could not do in a bucket. See [cluster.FailoverError].
 type FailoverError = cluster.FailoverError
 
-// FailoverStarted is published when a failover has been recorded, before anything changes.
-// See [cluster.FailoverStarted].
+// FailoverStarted is published when the manager has recorded a failover in the store, and is about
+// to carry it out. See [cluster.FailoverStarted].
 type FailoverStarted = cluster.FailoverStarted
 
 // FilesCompacted is published when a node has compacted a bucket's files. See
@@ -294,8 +294,8 @@ type KeptPromotion = cluster.KeptPromotion
 // or no count at all. See [cluster.Knowledge].
 type Knowledge = cluster.Knowledge
 
-// Leftovers means that at the end of a rebalance, a bucket's copies or streams on the nodes were
-// not as the bucket's map requires. See [cluster.Leftovers].
+// Leftovers means that the check at the end of a rebalance has failed: the copies or streams that
+// the nodes have for a bucket don't match the bucket's map. See [cluster.Leftovers].
 type Leftovers = cluster.Leftovers
 
 // Lifetime is a whole number of seconds, written as for [time.ParseDuration] or in days: "90m",
@@ -408,7 +408,8 @@ type NodeMemory = cluster.NodeMemory
 // NodeNotReadyError means that a node was not ready in time. See [cluster.NodeNotReadyError].
 type NodeNotReadyError = cluster.NodeNotReadyError
 
-// NodePlan counts the copies on one node. See [cluster.NodePlan].
+// NodePlan counts one node's copies of a bucket's vbuckets, before and after a planned rebalance.
+// See [cluster.NodePlan].
 type NodePlan = cluster.NodePlan
 
 // NodeProblem is why a node is down, or what is wrong with it although it is up. See
@@ -592,7 +593,8 @@ type TargetReset = cluster.TargetReset
 // is working towards. See [cluster.TargetSet].
 type TargetSet = cluster.TargetSet
 
-// TwoNamesError means that several members are the same KV engine. See [cluster.TwoNamesError].
+// TwoNamesError means that one KV engine is a member of the cluster under several names. See
+// [cluster.TwoNamesError].
 type TwoNamesError = cluster.TwoNamesError
 
 // UnknownVBucket means that it is not known which copy of a vbucket will end up active. See

@@ -37,16 +37,16 @@ type activeStream struct {
 	flatEvents bool
 	filter     *streamFilter
 
-	// The fields below are only used by the pump, the connection's writer goroutine. queue holds the
-	// unsent items of the current snapshot. captured is the highest seqno that has been queued so
-	// far. marked is the end seqno in the last snapshot marker that was sent.
+	// The fields below are only used by the pump, the connection's writer goroutine. queue holds
+	// the unsent items of the current snapshot. captured is the highest seqno that has been queued
+	// so far. marked is the end seqno in the last snapshot marker that was sent.
 	queue    []entry
 	buffer   []entry
 	captured uint64
 	marked   uint64
 	// whole is the seqno up to which the consumer's copy will be complete once it has received the
-	// items in queue. from is the seqno up to which it was complete before those items. The consumer
-	// is thus known to have the prepares up to from.
+	// items in queue. from is the seqno up to which it was complete before those items. The
+	// consumer is thus known to have the prepares up to from.
 	whole, from uint64
 	markers     int
 }

@@ -315,8 +315,8 @@ type documentSettings struct {
 	MaxItem int `json:"max_item_size,omitempty"`
 	// FullEviction means that the eviction policy is full eviction rather than value eviction. The
 	// node keeps all documents in memory either way, so the policy only matters in two cases: which
-	// keys clients see in a copy that was loaded from a file snapshot ([vbucket.visibleVersion]), and
-	// how a missing key is answered before traffic is enabled ([bucket.tempFailIfDegraded]).
+	// keys clients see in a copy that was loaded from a file snapshot ([vbucket.visibleVersion]),
+	// and how a missing key is answered before traffic is enabled ([bucket.tempFailIfDegraded]).
 	FullEviction bool `json:"full_eviction,omitempty"`
 	// FullPolicy is what an ephemeral bucket does when it is full.
 	FullPolicy string `json:"-"`

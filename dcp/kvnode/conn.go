@@ -58,10 +58,10 @@ type conn struct {
 	// wrote is when the last write started, in Unix nanoseconds.
 	wrote atomic.Int64
 	once  sync.Once
-	// stalled is set once a request on this connection has had to wait: for a paused node to resume,
-	// for a takeover to finish, or for replicas to acknowledge a durable write. [conn.flush] then
-	// keeps the connection open if the client has gone, so that its remaining requests are still
-	// executed.
+	// stalled is set once a request on this connection has had to wait: for a paused node to
+	// resume, for a takeover to finish, or for replicas to acknowledge a durable write.
+	// [conn.flush] then keeps the connection open if the client has gone, so that its remaining
+	// requests are still executed.
 	stalled atomic.Bool
 
 	// The fields below belong to the reader.

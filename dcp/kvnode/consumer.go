@@ -416,13 +416,15 @@ type passiveStream struct {
 	// A closed stream ignores any further messages.
 	closed bool
 	// last is the newest seqno received. confirm means that the producer wants an answer to the
-	// current snapshot's marker. That answer is due when last reaches ackAt, the end of the snapshot.
+	// current snapshot's marker. That answer is due when last reaches ackAt, the end of the
+	// snapshot.
 	last    uint64
 	ackAt   uint64
 	confirm bool
 	// The vbucket's lock guards the next three fields, which are for acknowledging durable writes.
-	// acknowledges means that the producer has accepted the stream and wants seqno acknowledgements.
-	// They are sent through consumer, and acknowledged is the seqno in the last one.
+	// acknowledges means that the producer has accepted the stream and wants seqno
+	// acknowledgements. They are sent through consumer, and acknowledged is the seqno in the last
+	// one.
 	consumer     *consumer
 	acknowledges bool
 	acknowledged uint64

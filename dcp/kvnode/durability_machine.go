@@ -55,8 +55,8 @@ type durability struct {
 	queue []preparedWrite
 	// acks is the seqno that each other copy has acknowledged, by name.
 	acks map[string]uint64
-	// complete is the end seqno of the last snapshot that the copy has in full. persisted is the end
-	// seqno of the last snapshot that it has in full on disk.
+	// complete is the end seqno of the last snapshot that the copy has in full. persisted is the
+	// end seqno of the last snapshot that it has in full on disk.
 	complete, persisted uint64
 	// backfilled is the end of the last disk snapshot. A disk snapshot does not preserve the
 	// durability levels of its writes, so the copy acknowledges nothing more until it has persisted

@@ -18,12 +18,12 @@ import (
 
 const (
 	// watermarkInterval is how often a cache (an ephemeral bucket that evicts documents) checks
-	// whether its memory use is above the high watermark. A write that exceeds the watermark triggers
-	// eviction sooner.
+	// whether its memory use is above the high watermark. A write that exceeds the watermark
+	// triggers eviction sooner.
 	watermarkInterval = 5 * time.Second
 	// quotaInterval applies after the quota of a cache (an ephemeral bucket that evicts documents)
-	// was lowered. It is how often the cache checks whether it has shrunk enough for the new quota to
-	// take effect.
+	// was lowered. It is how often the cache checks whether it has shrunk enough for the new quota
+	// to take effect.
 	quotaInterval = 30 * time.Second
 )
 
@@ -32,9 +32,9 @@ type reclaimer struct {
 	// isUrgent makes the next call of [bucket.reclaim] free memory without waiting for the usual
 	// intervals. It is set when a write exceeds the high watermark, or when the quota is lowered.
 	isUrgent atomic.Bool
-	// isPurgerOff disables the purging of tombstones. It is set when the purge age is changed to -1.
-	// As in real engines, changing the age back doesn't enable purging again; only setting the purge
-	// interval does.
+	// isPurgerOff disables the purging of tombstones. It is set when the purge age is changed to
+	// -1. As in real engines, changing the age back doesn't enable purging again; only setting the
+	// purge interval does.
 	isPurgerOff atomic.Bool
 	// lowerQuota is a reduced quota that is not enforced yet, and is so far only used to compute
 	// the watermarks. It is 0 if no reduction is pending.

@@ -451,9 +451,9 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	defer v.mu.Unlock()
 	v.handleRoleChanged()
 	// An active copy may just have added collection events, to catch up with the bucket's manifest.
-	// Engine 8.0 gives each of those events a checkpoint of its own, though only in the first copies
-	// that it loads. This node does so in every copy, so the open checkpoint starts at the last
-	// event.
+	// Engine 8.0 gives each of those events a checkpoint of its own, though only in the first
+	// copies that it loads. This node does so in every copy, so the open checkpoint starts at the
+	// last event.
 	if v.high > h.High+1 {
 		v.checkpoint.beginAt(v.high)
 	}

@@ -38,12 +38,13 @@ type item struct {
 	// durability level of a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
-	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does neither.
+	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does
+	// neither.
 	//
-	// since tells a rollback how far back the prepares and aborts go that this version has replaced.
-	// It is the first seqno of the unbroken sequence of prepares and aborts of the key that directly
-	// precedes this version, or 0 if there is none. A replica whose snapshot may have omitted them
-	// stores the lowest seqno that they could have had.
+	// since tells a rollback how far back the prepares and aborts go that this version has
+	// replaced. It is the first seqno of the unbroken sequence of prepares and aborts of the key
+	// that directly precedes this version, or 0 if there is none. A replica whose snapshot may have
+	// omitted them stores the lowest seqno that they could have had.
 	prior, since uint64
 }
 

@@ -37,9 +37,9 @@ type Node struct {
 	aux chan struct{}
 	// gone is closed by Close, to stop the accept loop.
 	//
-	// halted is closed whenever the node goes down, and wg tracks the goroutines that must then exit.
-	// Each restart replaces halted with a new channel, after those goroutines have exited. So they
-	// may read the field without a lock, but no other goroutine may.
+	// halted is closed whenever the node goes down, and wg tracks the goroutines that must then
+	// exit. Each restart replaces halted with a new channel, after those goroutines have exited. So
+	// they may read the field without a lock, but no other goroutine may.
 	gone      chan struct{}
 	accepting sync.WaitGroup
 	halted    chan struct{}

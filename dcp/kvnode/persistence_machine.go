@@ -112,8 +112,9 @@ type batch struct {
 	settle []string
 	write  []*item
 	header header
-	// rollbacks is how many times the copy had been rolled back when the batch was created. Comparing
-	// it with the current count reveals a rollback that happened while the batch was being written.
+	// rollbacks is how many times the copy had been rolled back when the batch was created.
+	// Comparing it with the current count reveals a rollback that happened while the batch was
+	// being written.
 	rollbacks int
 }
 

@@ -456,8 +456,8 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 			return mcbp.StatusInvalid
 		}
 	case "supports_cursor_dropping", "supports_cursor_dropping_vulcan", "supports_hifi_MFU":
-		// With these keys the consumer only announces its capabilities, so they are accepted and have
-		// no effect.
+		// With these keys the consumer only announces its capabilities, so they are accepted and
+		// have no effect.
 	case "change_streams", "stream_buffer_size", "enable_stream_id", "force_value_compression":
 		return mcbp.StatusNotSupported
 	default:

@@ -41,8 +41,8 @@ type snapshots struct {
 	// result is errRunning until the download ends.
 	downloads map[uint16]*error
 	// writing counts, for each vbucket, the downloads that are currently writing its snapshot file.
-	// That includes downloads that continue after a RELEASE_SNAPSHOT. While the count is above 0, the
-	// vbucket is treated as having no snapshot.
+	// That includes downloads that continue after a RELEASE_SNAPSHOT. While the count is above 0,
+	// the vbucket is treated as having no snapshot.
 	writing map[uint16]int
 }
 

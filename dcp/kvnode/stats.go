@@ -267,8 +267,8 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 		}
 		name := end.connection()
 		s.add("eq_dcpq:"+name.Name+":type", name.Role.String())
-		// No connection is ever reported as about to be disconnected: when a name is reused, the old
-		// connection is closed before the new one is opened.
+		// No connection is ever reported as about to be disconnected: when a name is reused, the
+		// old connection is closed before the new one is opened.
 		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false")
 		s.addUint("eq_dcpq:"+name.Name+":num_streams", uint64(end.streamCount()))
 		if p, ok := end.(*producer); ok {

@@ -455,8 +455,8 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	}
 	return &openDocument{
 		it: it, section: section, xattrs: subdoc.XattrObject(section), body: body, uuid: uuid, now: now,
-		// Check the body too: a document that was stored with the datatype that its client declared, as
-		// old ones were, may be JSON without having the flag.
+		// Check the body too: a document that was stored with the datatype that its client
+		// declared, as old ones were, may be JSON without having the flag.
 		json: it.datatype&mcbp.DatatypeJSON != 0 || isJSON(body),
 	}, mcbp.StatusSuccess
 }
@@ -589,9 +589,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		// Until traffic is enabled, plain deletions are allowed but other changes are not. Real engines
-		// only count a sub-document change as a plain deletion if the document had extended attributes
-		// and its tombstone keeps none.
+		// Until traffic is enabled, plain deletions are allowed but other changes are not. Real
+		// engines only count a sub-document change as a plain deletion if the document had extended
+		// attributes and its tombstone keeps none.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
 		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)

@@ -216,8 +216,8 @@ func (it *item) abortAt(seqno uint64) *item {
 func (v *vbucket) progress() {
 	complete, persisted := v.high, v.persistedSeqno()
 	if v.state != mcbp.VBucketActive {
-		// A copy that isn't active measures its progress in whole snapshots, because after a crash it
-		// can only rely on a prepare if the prepare's whole snapshot is on disk.
+		// A copy that isn't active measures its progress in whole snapshots, because after a crash
+		// it can only rely on a prepare if the prepare's whole snapshot is on disk.
 		persisted, _ = v.persistedSnapshot()
 		complete, _ = v.snapshot()
 		if v.high >= v.snapEnd {
@@ -337,8 +337,8 @@ func (p *producer) handleAck(f mcbp.Frame) {
 	case err != nil:
 		p.respond(f.VBucket(), f, mcbp.StatusInvalid)
 	case s == nil || s.ending() || s.request.Opaque != f.Opaque() || s.node == "":
-		// Ignore the acknowledgement: its stream has ended, or the replica has sent no consumer_name,
-		// so we can't tell which node it is.
+		// Ignore the acknowledgement: its stream has ended, or the replica has sent no
+		// consumer_name, so we can't tell which node it is.
 	default:
 		s.vb.handleAck(s, m.Seqno)
 	}

@@ -24,8 +24,8 @@ type vbucket struct {
 	topology []byte
 	log      failoverLog
 	// high is the newest seqno. lastCAS is the largest CAS that this copy has assigned or received.
-	// visible is the seqno of the newest document or deletion. Unlike high, it doesn't count prepares
-	// and aborts.
+	// visible is the seqno of the newest document or deletion. Unlike high, it doesn't count
+	// prepares and aborts.
 	high, lastCAS, visible uint64
 	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
 	// new copy does not learn it from its producer.
@@ -37,12 +37,12 @@ type vbucket struct {
 	// snapEnd.
 	snapStart, snapEnd uint64
 	// promotedAt is the high seqno at which the copy became active, and promotedFrom is the end of
-	// its last complete snapshot at that time. Until the copy gets another change, its header on disk
-	// gives promotedFrom as the start of the current snapshot, as in real engines.
+	// its last complete snapshot at that time. Until the copy gets another change, its header on
+	// disk gives promotedFrom as the start of the current snapshot, as in real engines.
 	promotedFrom, promotedAt uint64
 	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
-	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the marker
-	// doesn't include that seqno.
+	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the
+	// marker doesn't include that seqno.
 	snapCompleted uint64
 	// collections holds the copy's scopes and collections. nil stands for the defaults
 	// of a new bucket.
@@ -79,9 +79,9 @@ type vbucket struct {
 	durability durability
 	writers    map[uint64]*syncWrite
 	// nonResident and unknownUpTo imitate a real engine whose copy was built from a file snapshot
-	// instead of by DCP. Such an engine doesn't have the snapshot's documents in memory. nonResident
-	// is the number of those documents, for statistics. With value eviction, documents up to the
-	// seqno unknownUpTo aren't even found: see [vbucket.visibleVersion].
+	// instead of by DCP. Such an engine doesn't have the snapshot's documents in memory.
+	// nonResident is the number of those documents, for statistics. With value eviction, documents
+	// up to the seqno unknownUpTo aren't even found: see [vbucket.visibleVersion].
 	nonResident int
 	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.

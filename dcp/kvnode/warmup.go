@@ -22,27 +22,27 @@ import (
 type warmup struct {
 	file  *disk.File
 	began time.Time
-	// Closing quit interrupts the warm-up. done is closed when the warm-up has ended. The fields err,
-	// damaged and took are valid from then on.
+	// Closing quit interrupts the warm-up. done is closed when the warm-up has ended. The fields
+	// err, damaged and took are valid from then on.
 	quit, done chan struct{}
 	once       sync.Once
 	err        error
 	damaged    *DamagedError
 	took       time.Duration
-	// manifest is the collections manifest that was given when the bucket was created, or nil. As in
-	// real engines, it takes precedence over the manifest on disk, which is only used if this field
-	// is nil.
+	// manifest is the collections manifest that was given when the bucket was created, or nil. As
+	// in real engines, it takes precedence over the manifest on disk, which is only used if this
+	// field is nil.
 	manifest *manifest
-	// clean means that the node was last stopped cleanly. shortened is an error if the file's newest
-	// transaction is damaged, so that the newest writes may be missing. Otherwise it is nil.
+	// clean means that the node was last stopped cleanly. shortened is an error if the file's
+	// newest transaction is damaged, so that the newest writes may be missing. Otherwise it is nil.
 	clean     bool
 	shortened error
 	// unsaved means that the warm-up couldn't write the copies' states to disk. As in engines, the
 	// bucket then refuses ENABLE_TRAFFIC until it is loaded again.
 	unsaved atomic.Bool
 
-	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is a
-	// channel rather than a mutex for the sake of tests that use testing/synctest, whose clock
+	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is
+	// a channel rather than a mutex for the sake of tests that use testing/synctest, whose clock
 	// doesn't advance while a goroutine waits for a mutex.
 	reading chan struct{}
 	// loaded is the number of documents loaded so far. expected is the number on disk, or negative

@@ -24,8 +24,9 @@ const metaExtras = 24
 
 const (
 	// metaAccept and metaNewCAS are option bits of a *_WITH_META request. A bucket that resolves
-	// conflicts by last write wins requires at least one of them. A bucket that resolves conflicts by
-	// revision refuses metaAccept. metaNewCAS gives the document a new CAS instead of the request's.
+	// conflicts by last write wins requires at least one of them. A bucket that resolves conflicts
+	// by revision refuses metaAccept. metaNewCAS gives the document a new CAS instead of the
+	// request's.
 	metaAccept = 0x02
 	metaNewCAS = 0x04
 	// metaNoResolution covers two option bits of a *_WITH_META request. If either is set, the
@@ -37,9 +38,9 @@ const (
 const statusInvalidCAS mcbp.Status = 0x0f
 
 const (
-	// casStrategy names a bucket parameter. If its value is "error", a *_WITH_META request is refused
-	// if its CAS, read as a time, is maxCASLead or more in the future. That holds even if the request
-	// asks for a new CAS. Documents that arrive by DCP are not checked.
+	// casStrategy names a bucket parameter. If its value is "error", a *_WITH_META request is
+	// refused if its CAS, read as a time, is maxCASLead or more in the future. That holds even if
+	// the request asks for a new CAS. Documents that arrive by DCP are not checked.
 	casStrategy = "hlc_invalid_strategy"
 	maxCASLead  = 65 * time.Minute
 )
@@ -118,8 +119,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	if old != nil {
 		rev = max(rev, 2) // a rollback would treat revision 1 as the first version of a key
 	}
-	// The new version must not inherit the old version's extended attributes. Check it as if it came
-	// from a sub-document command, because accepts skips the inheritance for those.
+	// The new version must not inherit the old version's extended attributes. Check it as if it
+	// came from a sub-document command, because accepts skips the inheritance for those.
 	if status = v.accepts(mcbp.OpSubdocMultiMutation, it, cmp.Or(held, old.version()), now); status != mcbp.StatusSuccess {
 		return 0, status
 	}

@@ -176,8 +176,8 @@ type AddedBack struct {
 	// their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
 	// Diverged says in words how many changes exist only on the node's diverged copies, and not on
-	// their actives. It only covers the buckets in which a rebalance has already compared the copies.
-	// The status reports the same numbers in structured form.
+	// their actives. It only covers the buckets in which a rebalance has already compared the
+	// copies. The status reports the same numbers in structured form.
 	Diverged string `json:"diverged,omitempty"`
 }
 
@@ -229,8 +229,8 @@ type Managers struct {
 	Standbys []Manager `json:"standbys"`
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int `json:"missing,omitempty"`
-	// MissingURLs has the configured URLs of the managers that are counted in Missing. It is empty if
-	// a running manager doesn't know its own URL, because any of the URLs could then be that
+	// MissingURLs has the configured URLs of the managers that are counted in Missing. It is empty
+	// if a running manager doesn't know its own URL, because any of the URLs could then be that
 	// manager's. It is also empty if the leader is older than 1.3.
 	MissingURLs []string `json:"missing_urls,omitempty"`
 
@@ -264,8 +264,8 @@ type StrayManager struct {
 // Manager is a leader or a standby.
 type Manager struct {
 	Name string `json:"name"`
-	// URL is this manager's URL, from the configured list of managers. It is empty if no URL in that
-	// list has an address of this manager's machine.
+	// URL is this manager's URL, from the configured list of managers. It is empty if no URL in
+	// that list has an address of this manager's machine.
 	URL string `json:"url,omitempty"`
 	// Unfit is the reason why this manager can't act as leader, such as an expired certificate.
 	Unfit string `json:"unfit,omitempty"`
@@ -274,8 +274,8 @@ type Manager struct {
 	// Standbys older than 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
 	// Unverified means that the leader can't tell whether this standby is one of the cluster's
-	// retired managers, because the standby's release is too old to report its ID. It is never set if
-	// no manager has been retired.
+	// retired managers, because the standby's release is too old to report its ID. It is never set
+	// if no manager has been retired.
 	Unverified bool `json:"unverified,omitempty"`
 }
 
@@ -358,8 +358,8 @@ type Difference struct {
 
 // Reloaded is the result of reading the configuration again.
 type Reloaded struct {
-	// Changed lists the configuration keys whose new values are now in effect. Restart lists the keys
-	// whose new values only take effect when the manager restarts.
+	// Changed lists the configuration keys whose new values are now in effect. Restart lists the
+	// keys whose new values only take effect when the manager restarts.
 	Changed []string `json:"changed"`
 	Restart []string `json:"restart,omitempty"`
 	// Errors are the changes that could not be applied, such as adding a node that belongs to
@@ -402,8 +402,8 @@ type Problem struct {
 	// outermost first.
 	Text  string   `json:"text"`
 	Cause []string `json:"cause,omitempty"`
-	// Documents is set if a request was refused because it didn't confirm the deletion of documents.
-	// It is the number of documents that the request would have deleted.
+	// Documents is set if a request was refused because it didn't confirm the deletion of
+	// documents. It is the number of documents that the request would have deleted.
 	Documents *uint64 `json:"documents,omitempty"`
 	// Unsafe is what a refused failover would lose. Text may list only the first few of these
 	// vbuckets.

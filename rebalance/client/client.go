@@ -28,8 +28,8 @@ type Client struct {
 	// last, modulo the number of managers, is the index of the manager to ask first. It advances
 	// whenever that manager is down or isn't the leader.
 	last *atomic.Int64
-	// reason says why changes are being made: see [Client.WithReason]. Unless it is empty, it is sent
-	// with every request.
+	// reason says why changes are being made: see [Client.WithReason]. Unless it is empty, it is
+	// sent with every request.
 	reason string
 	// warn is the callback that was passed to [Client.WithWarnings], or nil.
 	warn func(warning string)

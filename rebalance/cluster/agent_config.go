@@ -76,15 +76,16 @@ type AgentConfig struct {
 	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
-	// AfterAdmission is called when the agent has enabled client traffic on a bucket, and before the
-	// manager learns of that. It may be nil.
+	// AfterAdmission is called when the agent has enabled client traffic on a bucket, and before
+	// the manager learns of that. It may be nil.
 	//
-	// The callback helps to protect applications from outdated data. A restarted engine serves reads,
-	// touches and deletions even before traffic is enabled, when its copies may still be outdated. To
-	// prevent that, a program can keep applications away from a restarted engine, and let them in
-	// again from this callback.
+	// The callback helps to protect applications from outdated data. A restarted engine serves
+	// reads, touches and deletions even before traffic is enabled, when its copies may still be
+	// outdated. To prevent that, a program can keep applications away from a restarted engine, and
+	// let them in again from this callback.
 	//
-	// Calls may overlap. If the agent dies just after it has enabled traffic, the call is never made.
+	// Calls may overlap. If the agent dies just after it has enabled traffic, the call is never
+	// made.
 	AfterAdmission func(ctx context.Context, bucket string)
 	// Expiries returns when the certificates on the agent's machine expire, so that the manager's
 	// status can warn of that. It is called every few seconds, and must not block. It may be nil.

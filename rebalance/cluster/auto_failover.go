@@ -99,9 +99,10 @@ type Return struct {
 	// Manual means that the obstacle may not go away by itself, so that an operator may have to
 	// act. The status only suggests commands for this node if Manual is set.
 	Manual bool `json:"manual,omitempty"`
-	// Planned means that the node is expected to be away, because it has handed its actives over for
-	// a clean stop. It is set for 2 min after the handover, and while the node is being added back.
-	// If the node stays away for longer than 2 min, it counts as overdue, and Planned is false.
+	// Planned means that the node is expected to be away, because it has handed its actives over
+	// for a clean stop. It is set for 2 min after the handover, and while the node is being added
+	// back. If the node stays away for longer than 2 min, it counts as overdue, and Planned is
+	// false.
 	Planned bool `json:"planned,omitempty"`
 	// Leaving means that the node is being removed from the cluster. The manager adds it back
 	// nevertheless, because the cluster may still need the copies on it.
@@ -157,10 +158,10 @@ const (
 	// RefusedHeld means that the manager refuses to change a bucket, because its nodes have a newer
 	// map than the store.
 	RefusedHeld AutoFailoverRefusal = "held"
-	// RefusedNoMajority means that the manager sees too few nodes that are up. The fault may then be
-	// that the manager itself is cut off, and not that nodes have failed. A failover normally needs
-	// more than half of the nodes to be up. If several managers share the store, exactly half is
-	// enough.
+	// RefusedNoMajority means that the manager sees too few nodes that are up. The fault may then
+	// be that the manager itself is cut off, and not that nodes have failed. A failover normally
+	// needs more than half of the nodes to be up. If several managers share the store, exactly half
+	// is enough.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
 	// RefusedMaxNodes means that the failover would exceed [AutoFailoverSettings].MaxNodes. The
 	// nodes that were failed over automatically since the count was last reset count towards that

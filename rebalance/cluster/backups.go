@@ -8,8 +8,8 @@ import (
 
 // BackupAttempt is what a backup command reports to the manager about one bucket.
 type BackupAttempt struct {
-	// Complete marks a successful backup: it holds the UUID of the bucket whose documents were saved.
-	// It is empty if the backup has failed.
+	// Complete marks a successful backup: it holds the UUID of the bucket whose documents were
+	// saved. It is empty if the backup has failed.
 	Complete string `json:"complete,omitempty"`
 	// Error says what went wrong. It is required unless Complete is set.
 	Error string `json:"error,omitempty"`
@@ -31,8 +31,8 @@ type BackupStatus struct {
 type Restoring struct {
 	// From is the UUID of the cluster that was backed up; empty if no restore is unfinished.
 	From string `json:"from,omitempty"`
-	// Folder is the absolute path of the folder with the backups that are being restored. The path is
-	// on the machine that ran the restore. It may be empty.
+	// Folder is the absolute path of the folder with the backups that are being restored. The path
+	// is on the machine that ran the restore. It may be empty.
 	Folder string `json:"folder,omitempty"`
 	// Buckets lists the buckets whose restore has failed. It is only set once everything else has
 	// been restored.

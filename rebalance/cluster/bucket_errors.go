@@ -96,8 +96,8 @@ type BucketTakenError struct {
 	UUID string
 	// Cluster is the name of the cluster that owns the node, empty if there is none.
 	Cluster string
-	// Taken has the details of the cluster that owns the node. It is nil if the node's engine reports
-	// no owner.
+	// Taken has the details of the cluster that owns the node. It is nil if the node's engine
+	// reports no owner.
 	Taken *NodeTakenError
 }
 
@@ -128,9 +128,9 @@ type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
 	Nodes []string
-	// Exists means that the cluster already has a bucket of this name, on other nodes. The standalone
-	// buckets on Nodes then conflict with the cluster's bucket. If Exists is false, they conflict
-	// with each other.
+	// Exists means that the cluster already has a bucket of this name, on other nodes. The
+	// standalone buckets on Nodes then conflict with the cluster's bucket. If Exists is false, they
+	// conflict with each other.
 	Exists bool
 }
 
@@ -161,8 +161,8 @@ type NoConflictError struct {
 	Bucket string
 	VB     uint16
 	Node   string
-	// Held is set if the janitor is leaving the vbucket unchanged because it can't repair it safely.
-	// It gives the janitor's reason, and is nil otherwise.
+	// Held is set if the janitor is leaving the vbucket unchanged because it can't repair it
+	// safely. It gives the janitor's reason, and is nil otherwise.
 	Held error
 }
 

@@ -29,8 +29,8 @@ type Config struct {
 	// edit with rebalance.Cluster.EditNode stays in effect until you change the node's entry here.
 	Nodes []Node
 	// KeepRemoved makes the removal of a node stick, even if the node is still listed in Nodes. By
-	// default, a listed node that was removed with rebalance.Cluster.RemoveNode is added again. With
-	// KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
+	// default, a listed node that was removed with rebalance.Cluster.RemoveNode is added again.
+	// With KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
 	KeepRemoved bool
 	// NodesOnlySeed means that the field Nodes is only used to set up a new cluster. rebalance.Open
 	// then ignores Nodes if the store has ever had a bucket, and rebalance.Cluster.Reconfigure
@@ -76,10 +76,10 @@ type Config struct {
 	// If the store is a [store.Leased], every node needs an agent, and the manager stops when it
 	// loses the lease.
 	Store store.Store
-	// DivergedFolder is a folder for the changes that would otherwise be lost when a diverged copy is
-	// deleted, because no other copy has them. The manager saves such changes there for the nodes
-	// that have no agent. If DivergedFolder is empty, it doesn't save them. A node with an agent
-	// doesn't use this folder: the agent saves the changes next to its own state file.
+	// DivergedFolder is a folder for the changes that would otherwise be lost when a diverged copy
+	// is deleted, because no other copy has them. The manager saves such changes there for the
+	// nodes that have no agent. If DivergedFolder is empty, it doesn't save them. A node with an
+	// agent doesn't use this folder: the agent saves the changes next to its own state file.
 	DivergedFolder string
 	// Supersede makes the nodes' agents follow this manager even if its store may be older than the
 	// previous manager's store, for example because it is a copy of that store's file. Without
@@ -170,8 +170,8 @@ type Limits struct {
 	// on the bucket have left unanswered. After that time, the connections of those commands are
 	// closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is how long a rebalance, failover or repair may take to announce its epoch to all nodes
-	// of a bucket. Each such operation gets a higher epoch, and nodes that know it refuse the
+	// Prepare is how long a rebalance, failover or repair may take to announce its epoch to all
+	// nodes of a bucket. Each such operation gets a higher epoch, and nodes that know it refuse the
 	// commands of earlier operations. Default 30 s.
 	//
 	// This phase also closes the connections of any takeovers that an earlier operation has
@@ -293,8 +293,9 @@ type MoveLimits struct {
 	// covers the cases in which the replication's response is lost, or the node that sends the
 	// stream stays short of memory.
 	Stream time.Duration
-	// Missing is how long a move keeps waiting while the producer reports that the move's connection
-	// or stream doesn't exist. Such a report is normal for a moment after connecting. Default 10 s.
+	// Missing is how long a move keeps waiting while the producer reports that the move's
+	// connection or stream doesn't exist. Such a report is normal for a moment after connecting.
+	// Default 10 s.
 	Missing time.Duration
 	// CaughtUp is not a timeout, but a number of items. A backfill counts as done when the new copy
 	// lacks fewer than this many items; the takeover transfers the rest. Default 1000.

@@ -36,9 +36,9 @@ var (
 	// ErrFailoverRunning means that a failover has to end first.
 	ErrFailoverRunning = errors.New("a failover is running")
 	// ErrMembersChanging means that the call can't proceed until a membership change has finished.
-	// The same error is used while a bucket is being flushed or deleted, or a copy is being promoted.
-	// All these operations are usually short, so a call waits for up to a minute before it fails with
-	// this error.
+	// The same error is used while a bucket is being flushed or deleted, or a copy is being
+	// promoted. All these operations are usually short, so a call waits for up to a minute before
+	// it fails with this error.
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
 	// ErrExists means that the name of a new node, bucket, user, scope or collection is taken. Such
 	// an error always matches a second sentinel too: [ErrUserExists] for a user, store.ErrConflict

@@ -83,8 +83,8 @@ func (e *TwoNamesError) Error() string {
 // AnotherManagerError means that another manager replicates the same bucket, so the two keep
 // closing each other's replications.
 type AnotherManagerError struct {
-	// Nodes lists the nodes that have closed a connection from this manager because the other manager
-	// opened one to replace it. It is sorted.
+	// Nodes lists the nodes that have closed a connection from this manager because the other
+	// manager opened one to replace it. It is sorted.
 	Nodes []string
 	// Err is the error of the first connection that was replaced by one of the other manager's.
 	Err error
@@ -107,8 +107,8 @@ type StoreOlderError struct {
 	// vbucket, rather than its map. Published is then zero, and VB is that vbucket.
 	Published, Stored store.Version
 	VB                uint16
-	// Rival means that another manager is running and replicating the bucket, which explains why the
-	// nodes have newer state than this manager's store.
+	// Rival means that another manager is running and replicating the bucket, which explains why
+	// the nodes have newer state than this manager's store.
 	Rival bool
 }
 

@@ -40,9 +40,9 @@ const (
 	ProblemHold ProblemKind = "hold"
 	// ProblemSettings means that engines run the bucket with other settings than the stored ones.
 	ProblemSettings ProblemKind = "settings"
-	// ProblemTombstones means that an ephemeral bucket has little room left for documents. Its memory
-	// is taken up by tombstones, or by the records of durable writes, which the engine can't evict
-	// yet. Both are kept for the time set in [BucketSettings].TombstoneAge.
+	// ProblemTombstones means that an ephemeral bucket has little room left for documents. Its
+	// memory is taken up by tombstones, or by the records of durable writes, which the engine can't
+	// evict yet. Both are kept for the time set in [BucketSettings].TombstoneAge.
 	ProblemTombstones ProblemKind = "tombstones"
 	// ProblemCollections means that the bucket's nodes can't agree on its collections.
 	ProblemCollections ProblemKind = "collections"

@@ -122,9 +122,9 @@ type FailoverReport struct {
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
-	// Warning has a line for each bucket that is left with too few copies, and says which writes will
-	// fail. It is only set in a report that is returned directly to the caller who asked for the
-	// failover, or for a check of it. Since 0.9.
+	// Warning has a line for each bucket that is left with too few copies, and says which writes
+	// will fail. It is only set in a report that is returned directly to the caller who asked for
+	// the failover, or for a check of it. Since 0.9.
 	Warning string `json:"warning,omitempty"`
 	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
 	// Cause is the text of Err, one entry per wrapped error.
@@ -177,7 +177,8 @@ type BucketFailover struct {
 	Refused map[uint16]error `json:"-"`
 	// Errs are failures of individual nodes and steps. The janitor completes what they left undone.
 	Errs []error `json:"-"`
-	// Reasons has the errors of the field Refused as text, and Problems has those of the field Errs.
+	// Reasons has the errors of the field Refused as text, and Problems has those of the field
+	// Errs.
 	Reasons  map[uint16]string `json:"refused,omitempty"`
 	Problems []string          `json:"problems,omitempty"`
 }
@@ -214,9 +215,9 @@ type UnsafeFailover struct {
 	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
 	// HandedOver lists, by bucket, the nodes that may still have outdated copies of the vbuckets in
-	// Lost. These nodes handed their actives over before a clean stop, so their copies lack all later
-	// writes. If the failover goes ahead, the vbuckets fall back to those outdated copies when the
-	// nodes return.
+	// Lost. These nodes handed their actives over before a clean stop, so their copies lack all
+	// later writes. If the failover goes ahead, the vbuckets fall back to those outdated copies
+	// when the nodes return.
 	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
@@ -247,11 +248,11 @@ func (e *UnsafeFailover) Losses() string {
 // PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their
 // copies has those changes.
 type PossibleLoss struct {
-	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the
-	// Unix epoch) if that time is unknown.
+	// Since is the earliest time at which a missing change may have been made. It is [Unwatched]
+	// (the Unix epoch) if that time is unknown.
 	//
-	// Earlier releases may report a loss with the zero time here. The missing changes are then those
-	// from just before the copies were lost, or from the time since the copies were cut off.
+	// Earlier releases may report a loss with the zero time here. The missing changes are then
+	// those from just before the copies were lost, or from the time since the copies were cut off.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed. It is zero if the loss hasn't happened yet, as in the
 	// error of a failover that was refused.
@@ -259,14 +260,14 @@ type PossibleLoss struct {
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
 	// InSync means that the vbuckets would keep a copy that is in sync, so that only the latest
-	// durable writes are at risk. Those writes are at risk because the copies being failed over form
-	// a majority of the chain, and so could acknowledge a write before the remaining copy had it.
-	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set for a loss that hasn't
-	// happened yet.
+	// durable writes are at risk. Those writes are at risk because the copies being failed over
+	// form a majority of the chain, and so could acknowledge a write before the remaining copy had
+	// it. [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set for a loss that
+	// hasn't happened yet.
 	InSync bool `json:"in_sync,omitempty"`
 	// Reason explains why changes may be lost, if the map alone doesn't show that. Otherwise it is
-	// empty. For example, the active may still count acknowledgements from copies that have left its
-	// chain, so a durable write may be missing from the replicas that the map lists.
+	// empty. For example, the active may still count acknowledgements from copies that have left
+	// its chain, so a durable write may be missing from the replicas that the map lists.
 	Reason string `json:"reason,omitempty"`
 	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were
 	// recreated empty.

@@ -67,8 +67,8 @@ type Report struct {
 	Moves        int `json:"moves"`
 	// Fraction is how far the rebalance got, from 0 to 1.
 	Fraction float64 `json:"fraction"`
-	// Items counts the documents that the rebalance has to copy to build its new copies. Items.Known
-	// says whether that count is available and complete.
+	// Items counts the documents that the rebalance has to copy to build its new copies.
+	// Items.Known says whether that count is available and complete.
 	Items Amount `json:"items"`
 	// Bytes is the traffic of the moves, as in [Progress].
 	Bytes Amount `json:"bytes"`
@@ -125,10 +125,10 @@ type BucketReport struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
-	// Evicts is only set if the bucket is a cache (see [AutoDelete]). It estimates how many documents
-	// the bucket has to evict to make room for the new copies. It is a forecast from before the
-	// moves, and not a count. A count at the end of the rebalance would be too low, because engines
-	// go on evicting afterwards. Since 0.8.
+	// Evicts is only set if the bucket is a cache (see [AutoDelete]). It estimates how many
+	// documents the bucket has to evict to make room for the new copies. It is a forecast from
+	// before the moves, and not a count. A count at the end of the rebalance would be too low,
+	// because engines go on evicting afterwards. Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`

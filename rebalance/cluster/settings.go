@@ -129,9 +129,9 @@ type BucketEdit struct {
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Copy is how later rebalances build new copies.
 	Copy *CopyMethod `json:"copy,omitempty"`
-	// Eviction is only for a bucket whose engines disagree about the eviction policy, while the store
-	// has not recorded one yet. It says which of their policies is the right one. It can't be used to
-	// change a bucket's policy.
+	// Eviction is only for a bucket whose engines disagree about the eviction policy, while the
+	// store has not recorded one yet. It says which of their policies is the right one. It can't be
+	// used to change a bucket's policy.
 	Eviction Eviction `json:"eviction,omitempty"`
 
 	BucketSettings
@@ -167,15 +167,15 @@ type BucketChange struct {
 	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving lists the nodes in Waiting that may still be serving clients from their unflushed data.
-	// Such a node may be running, and merely cut off from the manager. When the manager reaches it
-	// again, the delayed flush also erases the writes that the node has acknowledged in the meantime.
-	// The manager reports those writes in [BucketStatus].Losses.
+	// Serving lists the nodes in Waiting that may still be serving clients from their unflushed
+	// data. Such a node may be running, and merely cut off from the manager. When the manager
+	// reaches it again, the delayed flush also erases the writes that the node has acknowledged in
+	// the meantime. The manager reports those writes in [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
 	// Limits has warnings about the consequences of the change. They cover the restrictions that
-	// follow from a new number of replicas, as in [BucketStatus].Limits, and a new quota that is too
-	// low for the bucket's data on some node. If the maximum TTL was raised, one warning says that
-	// existing documents still expire by the old limit.
+	// follow from a new number of replicas, as in [BucketStatus].Limits, and a new quota that is
+	// too low for the bucket's data on some node. If the maximum TTL was raised, one warning says
+	// that existing documents still expire by the old limit.
 	Limits []string `json:"limits,omitempty"`
 }
 

@@ -17,16 +17,16 @@ type Status struct {
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
 	// Returns lists the failed-over nodes that will be added back automatically.
 	Returns []Return `json:"returns,omitempty"`
-	// Failbacks names the nodes that will get their actives back automatically. These nodes were not
-	// failed over, but their actives have moved to other nodes, after a crash or during a handover
-	// that was interrupted.
+	// Failbacks names the nodes that will get their actives back automatically. These nodes were
+	// not failed over, but their actives have moved to other nodes, after a crash or during a
+	// handover that was interrupted.
 	Failbacks []string `json:"failbacks,omitempty"`
 	// Stopping names the nodes that have announced a clean stop of their engine. A node is listed
 	// until it has handed its actives over, or has stopped.
 	Stopping []string `json:"stopping,omitempty"`
 
-	// Incidents lists the last day's automatic failovers, including those that the manager refused to
-	// carry out, newest first. An older incident is listed too if it still needs an operator's
+	// Incidents lists the last day's automatic failovers, including those that the manager refused
+	// to carry out, newest first. An older incident is listed too if it still needs an operator's
 	// action. The planned failover of a handover is only listed if it needs such action.
 	Incidents []Incident `json:"incidents,omitempty"`
 
@@ -66,10 +66,10 @@ type Status struct {
 	// the nodes are up. These problems keep the cluster from being [Healthy], but they neither
 	// cause nor prevent a failover or a rebalance. Since 1.3.
 	ClientProblems []HealthProblem `json:"client_problems,omitempty"`
-	// Contested lists the members that the manager leaves unchanged, because of a conflict over their
-	// KV engines. There are three kinds of conflict. The engine may belong to another cluster. It may
-	// be a member under two names. Or it may have served a bucket without a manager, and so have
-	// documents of its own in that bucket.
+	// Contested lists the members that the manager leaves unchanged, because of a conflict over
+	// their KV engines. There are three kinds of conflict. The engine may belong to another
+	// cluster. It may be a member under two names. Or it may have served a bucket without a
+	// manager, and so have documents of its own in that bucket.
 	Contested []ContestedMember `json:"contested,omitempty"`
 	// UsersBehind lists the nodes that have not confirmed the latest change to the users, as in
 	// [Users].Behind.
@@ -77,8 +77,8 @@ type Status struct {
 	// Erasing lists the flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
 	// Advice says what an operator should do next. While any nodes are full or not running, the
-	// advice deals with those nodes. Once all nodes are running, it deals with failed-over nodes, and
-	// with replicas that are missing or lagging. Each entry is one action. Some entries may be
+	// advice deals with those nodes. Once all nodes are running, it deals with failed-over nodes,
+	// and with replicas that are missing or lagging. Each entry is one action. Some entries may be
 	// alternatives, of which only one is needed.
 	Advice []Remedy `json:"advice,omitempty"`
 	// Unsafe is set if failing over the nodes that are down would lose data. It names those nodes,
@@ -142,7 +142,8 @@ type BucketStatus struct {
 	// Since 1.3.
 	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
 	// OutOfMemory lists the nodes that count as full because this bucket has run out of memory on
-	// them. It leaves out nodes that are also full for another reason, such as their disk. Since 1.3.
+	// them. It leaves out nodes that are also full for another reason, such as their disk. Since
+	// 1.3.
 	OutOfMemory []string `json:"out_of_memory,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
@@ -150,18 +151,18 @@ type BucketStatus struct {
 	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but
 	// was not deleted because it has data that the active lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// KeptChanges says how far the copies in Kept have diverged. For each copy, it counts the changes
-	// that only the copy has, and those that only its active has.
+	// KeptChanges says how far the copies in Kept have diverged. For each copy, it counts the
+	// changes that only the copy has, and those that only its active has.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses lists the possible losses of acknowledged changes from the last few days. If vbuckets
 	// had to be recreated empty, that loss stays listed until an operator acknowledges it.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
-	// Comparison is the state of the background comparison of the bucket's copies. It also lists the
-	// copies that are known to differ or to be unreadable. It is nil if no such copies are known and
-	// the bucket isn't being compared. A bucket isn't compared if it has no replicas, or if the
-	// background comparison is off.
+	// Comparison is the state of the background comparison of the bucket's copies. It also lists
+	// the copies that are known to differ or to be unreadable. It is nil if no such copies are
+	// known and the bucket isn't being compared. A bucket isn't compared if it has no replicas, or
+	// if the background comparison is off.
 	Comparison *Comparison `json:"comparison,omitempty"`
 }
 
@@ -183,9 +184,9 @@ type MapSummary struct {
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// AwaitingDisk maps each node to the number of vbuckets whose durable writes are waiting for that
-	// node's disk. Such a vbucket acknowledges no durable writes until the node has written its
-	// replica to disk. That is normal for a moment after a backfill.
+	// AwaitingDisk maps each node to the number of vbuckets whose durable writes are waiting for
+	// that node's disk. Such a vbucket acknowledges no durable writes until the node has written
+	// its replica to disk. That is normal for a moment after a backfill.
 	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
 	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or
 	// has not recently been confirmed to keep up with its active. The copies are polled every 2 s.
@@ -211,9 +212,9 @@ type HeldVBucket struct {
 	// Cause is the text of Reason without the vbucket's number, so that vbuckets can be grouped by
 	// cause. It is empty if the reason is specific to this vbucket.
 	Cause string `json:"cause,omitempty"`
-	// Node is a node that the janitor is waiting for before it can repair the vbucket. If the janitor
-	// is waiting for several nodes, one that is down is preferred. This field is only set in a
-	// [Status]. Since 1.3.
+	// Node is a node that the janitor is waiting for before it can repair the vbucket. If the
+	// janitor is waiting for several nodes, one that is down is preferred. This field is only set
+	// in a [Status]. Since 1.3.
 	Node string `json:"node,omitempty"`
 }
 
@@ -267,8 +268,8 @@ type PendingRetry struct {
 	At time.Time `json:"at"`
 	// RetryAfter is the time left until the next retry starts.
 	RetryAfter Seconds `json:"retry_after_secs"`
-	// Keep and Buckets are the fields of those names in the failed rebalance's [Request]. If it was a
-	// graceful failover, Nodes lists the nodes to fail over.
+	// Keep and Buckets are the fields of those names in the failed rebalance's [Request]. If it was
+	// a graceful failover, Nodes lists the nodes to fail over.
 	Keep    []string `json:"keep,omitempty"`
 	Buckets []string `json:"buckets,omitempty"`
 	Nodes   []string `json:"nodes,omitempty"`
@@ -292,8 +293,8 @@ type Replacement struct {
 type RollingRestart struct {
 	// Unfinished means that a rolling restart has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`
-	// Run means that the rolling restart was given a command to run on each machine. The text of that
-	// command is not recorded, because it may contain secrets.
+	// Run means that the rolling restart was given a command to run on each machine. The text of
+	// that command is not recorded, because it may contain secrets.
 	Run bool `json:"run,omitempty"`
 	// Reboot means that whole machines restart.
 	Reboot bool `json:"reboot,omitempty"`

@@ -96,8 +96,8 @@ const (
 type Comparison struct {
 	// Completed is when the last complete pass ended; zero if there was none.
 	Completed time.Time `json:"completed,omitzero"`
-	// Overdue means that the background comparison has not completed a pass over the bucket for twice
-	// as long as [Config].VerifyInterval.
+	// Overdue means that the background comparison has not completed a pass over the bucket for
+	// twice as long as [Config].VerifyInterval.
 	Overdue bool `json:"overdue,omitempty"`
 	// Problem says why the comparison is waiting, or why a vbucket could not be compared.
 	Problem string `json:"problem,omitempty"`

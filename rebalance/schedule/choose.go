@@ -166,8 +166,8 @@ func (s *Schedule) start(index int) Move {
 // move starts. The fields up to vb are the components of the score, in order of importance. A
 // larger value starts sooner.
 type candidate struct {
-	// bottleneck favours the moves of the node that has the most work left. It is the largest number
-	// of waiting moves at any node that takes part in this move's backfill.
+	// bottleneck favours the moves of the node that has the most work left. It is the largest
+	// number of waiting moves at any node that takes part in this move's backfill.
 	bottleneck int
 	// connections favours moves whose connections are less busy. It counts the backfills in flight
 	// between the move's old active and the nodes that get new copies, and is the negative of that

@@ -19,8 +19,8 @@ type group struct {
 	// backfill has the nodes that take part in the backfill, each once: from, to, and every new
 	// replica that had no copy.
 	backfill []int
-	// links has an index into Schedule.links for each connection that the backfill uses. There is one
-	// from the old active to each node that gets a new copy.
+	// links has an index into Schedule.links for each connection that the backfill uses. There is
+	// one from the old active to each node that gets a new copy.
 	links []int
 	// seen is the last round in which the group was scored.
 	seen int
@@ -98,8 +98,8 @@ type partner struct {
 type member struct {
 	group int32
 	// others are the nodes that the group's backfill needs apart from the two that the [partner]
-	// entry stands for. Unused elements are the constant nobody. Three elements are enough for chains
-	// of up to four members.
+	// entry stands for. Unused elements are the constant nobody. Three elements are enough for
+	// chains of up to four members.
 	others [3]int32
 }
 
@@ -146,8 +146,8 @@ func (s *Schedule) partner(number, other int) *partner {
 type groupKey struct {
 	from, to int
 	added    [4]int32
-	// more lists, as text, the nodes with new copies that don't fit into the array added. It is empty
-	// unless a move builds more than four copies.
+	// more lists, as text, the nodes with new copies that don't fit into the array added. It is
+	// empty unless a move builds more than four copies.
 	more string
 }
 

@@ -27,12 +27,12 @@ type Limits struct {
 	// vbuckets turn out to be nearly empty, it runs up to 32 backfills at a time. If the moves only
 	// reorder chains, and so copy no data, it runs up to 6 of them on each node.
 	BackfillsPerNode int
-	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0 means
-	// 64.
+	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0
+	// means 64.
 	//
 	// If it is 0, a rebalance of package rebalance raises the limit to 512, because most moves in
-	// flight are only waiting for disks. If BackfillsPerNode is 0 too, such a rebalance rebuilds the
-	// replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
+	// flight are only waiting for disks. If BackfillsPerNode is 0 too, such a rebalance rebuilds
+	// the replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have

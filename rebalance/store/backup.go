@@ -83,9 +83,9 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if found, err := s.List(ctx, ""); err != nil || len(found) > 0 {
 		return cmp.Or(err, ErrNotEmpty)
 	}
-	// The key with the schema version is written last. So an interrupted restore leaves a store that
-	// has entries, but no schema version. Such a store can't be opened, and Restore refuses it too
-	// until [RemoveUnfinished] has emptied it.
+	// The key with the schema version is written last. So an interrupted restore leaves a store
+	// that has entries, but no schema version. Such a store can't be opened, and Restore refuses it
+	// too until [RemoveUnfinished] has emptied it.
 	from := NewMemory()
 	defer func() { _ = from.Close() }() // it is in memory
 	for _, entry := range entries {

@@ -17,8 +17,9 @@ import (
 
 const (
 	balancedPrefix = "balanced/"
-	// maxBalancedMaps is how many past maps are kept for each bucket. Three are enough for the target
-	// of a stopped rebalance, the map from before that rebalance, and a map from before a failover.
+	// maxBalancedMaps is how many past maps are kept for each bucket. Three are enough for the
+	// target of a stopped rebalance, the map from before that rebalance, and a map from before a
+	// failover.
 	maxBalancedMaps = 3
 )
 

@@ -16,10 +16,10 @@ const (
 	// The manager may then adopt a bucket, that is, take its map and settings from the nodes. If
 	// those settings need a higher version, the adoption raises it.
 	schemaKey = "schema"
-	// epochKey has the last epoch that was allocated. If the store is replaced with an older copy of
-	// itself, this number may be below the epochs that the agents have seen. So both [Restore] and
-	// [Buckets.Renew], which the manager calls when it adopts a bucket from the nodes, raise it: see
-	// [firstEpoch].
+	// epochKey has the last epoch that was allocated. If the store is replaced with an older copy
+	// of itself, this number may be below the epochs that the agents have seen. So both [Restore]
+	// and [Buckets.Renew], which the manager calls when it adopts a bucket from the nodes, raise
+	// it: see [firstEpoch].
 	epochKey     = "epoch"
 	bucketPrefix = "buckets/"
 	// fillingKey exists while a new store is being filled with the nodes and buckets from the

@@ -89,8 +89,8 @@ const (
 	// most a tenth of a processor. For a typical bucket, it is 1 ms.
 	pausePerVBucket = time.Microsecond
 	// maxSharedPause caps the pause between two writes to a store that several managers share. The
-	// pause delays the commit of a vbucket's new chain, and the clients of that vbucket have to wait
-	// for the commit.
+	// pause delays the commit of a vbucket's new chain, and the clients of that vbucket have to
+	// wait for the commit.
 	maxSharedPause = 100 * time.Millisecond
 )
 

@@ -126,9 +126,9 @@ func ReadFile(path string) (*Memory, error) {
 		if err == nil {
 			return kept, nil
 		}
-		// If a manager wrote to the file while we copied it, the copy may mix old and new content, and
-		// so fail its checksums. So try again, unless the file hasn't changed, in which case the error
-		// is real.
+		// If a manager wrote to the file while we copied it, the copy may mix old and new content,
+		// and so fail its checksums. So try again, unless the file hasn't changed, in which case
+		// the error is real.
 		after, stat := os.Stat(path)
 		if attempt == readAttempts || (stat == nil && after.ModTime().Equal(before.ModTime()) && after.Size() == before.Size()) {
 			return nil, err

@@ -14,14 +14,14 @@ import (
 const (
 	// generationKey has the store's generation. If the store is replaced with an older copy of
 	// itself, this number may be lower than generations that were in use meanwhile. The next
-	// generation is still higher than all of those, for two reasons. [nextGeneration] derives it from
-	// the clock. And when the manager adopts a bucket from the nodes, it passes the generation of
-	// their map to [Buckets.Renew].
+	// generation is still higher than all of those, for two reasons. [nextGeneration] derives it
+	// from the clock. And when the manager adopts a bucket from the nodes, it passes the generation
+	// of their map to [Buckets.Renew].
 	generationKey = "generation"
-	// copiedKey has the result of [Buckets.Copied]: the buckets that must be compared with the nodes
-	// before they are changed. If the store is replaced with an older copy of itself, the key may
-	// list a bucket that has already passed that check. That is harmless, because the manager just
-	// checks the bucket again.
+	// copiedKey has the result of [Buckets.Copied]: the buckets that must be compared with the
+	// nodes before they are changed. If the store is replaced with an older copy of itself, the key
+	// may list a bucket that has already passed that check. That is harmless, because the manager
+	// just checks the bucket again.
 	copiedKey = "copied"
 	// firstGeneration is the generation of a store that was never restored.
 	firstGeneration = 1

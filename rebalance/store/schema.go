@@ -10,13 +10,13 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store whose generation has been raised, for example by
-	// a restore: see [Version]. Programs that only support the first schema version would publish
-	// outdated maps from such a store.
+	// renewedFormat is the schema version of a store whose generation has been raised, for example
+	// by a restore: see [Version]. Programs that only support the first schema version would
+	// publish outdated maps from such a store.
 	renewedFormat = 2
-	// erasuresFormat is the schema version of a store that has had an [Erasure], which is a flush or
-	// deletion of a bucket that some nodes still have to carry out. Older programs would never finish
-	// it on those nodes.
+	// erasuresFormat is the schema version of a store that has had an [Erasure], which is a flush
+	// or deletion of a bucket that some nodes still have to carry out. Older programs would never
+	// finish it on those nodes.
 	erasuresFormat = 3
 	// agentsFormat is the schema version of a store whose nodes have had agents. An agent runs the
 	// replication into its node. Older programs don't know that, and would run a second replication

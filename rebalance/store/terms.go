@@ -6,15 +6,15 @@ import (
 )
 
 const (
-	// termKey has the last term that was allocated: see [Buckets.NextTerm]. If the store is replaced
-	// with an older copy of itself, this number may be too low.
+	// termKey has the last term that was allocated: see [Buckets.NextTerm]. If the store is
+	// replaced with an older copy of itself, this number may be too low.
 	//
-	// That doesn't matter after [Restore], which starts a new generation: any term of that generation
-	// outranks all terms of earlier ones. If the copy was put in place without Restore, the manager
-	// stops as soon as an agent reports a later term than its own.
+	// That doesn't matter after [Restore], which starts a new generation: any term of that
+	// generation outranks all terms of earlier ones. If the copy was put in place without Restore,
+	// the manager stops as soon as an agent reports a later term than its own.
 	termKey = "term"
-	// replacedKey has a [Replaced] record, which says that the agents now follow another manager. The
-	// record only applies within one generation, so it has no effect after [Restore].
+	// replacedKey has a [Replaced] record, which says that the agents now follow another manager.
+	// The record only applies within one generation, so it has no effect after [Restore].
 	//
 	// If the store is replaced with an older copy of itself without Restore, the record may be
 	// missing. A manager then starts on that store and allocates a new term. But the agents refuse

@@ -40,9 +40,9 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// Some vbuckets have flowed through the hub, the vertex anywhere. The flow says how many of them
-	// each node gets, but not which ones. So list each node once for every such vbucket, and hand
-	// these entries out below.
+	// Some vbuckets have flowed through the hub, the vertex anywhere. The flow says how many of
+	// them each node gets, but not which ones. So list each node once for every such vbucket, and
+	// hand these entries out below.
 	var free []int
 	for node, arc := range places {
 		for range f.flowOn(arc) {

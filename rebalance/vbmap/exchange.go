@@ -7,9 +7,9 @@ import "slices"
 // an active, or a replica for a replica. So the number of copies on each node does not change.
 type exchanges struct {
 	*plan
-	// pairs[a] is the set of nodes that hold replicas of node a's actives. A swap must not add a node
-	// to any of these sets, so that the limit Params.MaxSlaves still holds. pairs is nil if that
-	// limit allows all nodes.
+	// pairs[a] is the set of nodes that hold replicas of node a's actives. A swap must not add a
+	// node to any of these sets, so that the limit Params.MaxSlaves still holds. pairs is nil if
+	// that limit allows all nodes.
 	pairs []map[int]bool
 }
 

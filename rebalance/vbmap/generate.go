@@ -46,13 +46,13 @@ type Params struct {
 	// its data. All else being equal, that node gets the same copies again.
 	Past []Past
 	// OldCopies lists the outdated copies that nodes are known to have. It maps a node's name to
-	// vbuckets for which the node still has data, although it isn't in their chains in Current. Such
-	// a copy only has to catch up, so Generate prefers it to building a copy from scratch. Generate
-	// even prefers a map from Past that needs more moves, if fewer copies then have to be built from
-	// scratch.
+	// vbuckets for which the node still has data, although it isn't in their chains in Current.
+	// Such a copy only has to catch up, so Generate prefers it to building a copy from scratch.
+	// Generate even prefers a map from Past that needs more moves, if fewer copies then have to be
+	// built from scratch.
 	//
-	// If a node has an entry in OldCopies, Generate doesn't guess from Past which data that node has
-	// kept. Entries for nodes that aren't in Nodes are ignored.
+	// If a node has an entry in OldCopies, Generate doesn't guess from Past which data that node
+	// has kept. Entries for nodes that aren't in Nodes are ignored.
 	OldCopies map[string][]uint16
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as
@@ -101,8 +101,8 @@ func Generate(p Params) (Map, error) {
 	}
 	best := p.best()
 	if p.Sizes != nil {
-		// Taking sizes into account must not make the map worse in any other respect. So also generate
-		// a map that ignores the sizes, and use that one if it is better.
+		// Taking sizes into account must not make the map worse in any other respect. So also
+		// generate a map that ignores the sizes, and use that one if it is better.
 		without := p
 		without.Sizes = nil
 		blind := without.best()

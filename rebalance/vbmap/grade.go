@@ -167,11 +167,12 @@ func (p *plan) betterThan(other *plan) bool {
 	return slices.Compare(a[:], b[:]) < 0
 }
 
-// noDearerThan reports whether the plan p, which reuses a past map, can replace the newly generated
-// plan other. For that, p must separate and balance the copies as well as other does, and must need
-// no more new copies or changes of actives. If the actives don't divide evenly, some nodes get one
-// more than the rest. p is allowed the extra changes of actives that come from picking different
-// nodes for that.
+// noDearerThan reports whether p, a plan that reuses a past map, can replace a newly generated
+// plan. It can if it separates and balances the copies just as well, and needs no more new copies
+// or changes of actives.
+//
+// If the actives don't divide evenly, some nodes get one more than the rest. The two plans may give
+// those extra actives to different nodes, so p is allowed the changes of actives that this causes.
 //
 // If Params.OldCopies is set, the plan that builds fewer copies from scratch is preferred, even if
 // it has more new copies or changes of actives in total.

@@ -38,8 +38,8 @@ type plan struct {
 	replicaNodes [][]int
 	replica      [][]int
 	// activeShare and share are indexed by node. They are the number of actives and the number of
-	// replicas that the node should have, both rounded down. groupShare is the number of actives that
-	// each server group should have. It is nil if there is only one group.
+	// replicas that the node should have, both rounded down. groupShare is the number of actives
+	// that each server group should have. It is nil if there is only one group.
 	share, activeShare, groupShare []int
 	// exact says, by node, whether its share of replicas is a whole number.
 	exact []bool

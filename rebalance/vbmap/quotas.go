@@ -18,8 +18,8 @@ func (p *plan) shareReplicas() {
 }
 
 // quotas decides how the replicas of each node's actives are divided among that node's replica
-// nodes. In the result, element [a][i] is the number of replicas that go to the node
-// p.replicaNodes[a][i].
+// nodes. In the result, `result[a][i]` is the number of replicas that go to the node
+// `p.replicaNodes[a][i]`.
 func (p *plan) quotas(byActive [][]int) [][]int {
 	nodes, pairs := len(p.nodes), 0
 	for _, replicaNodes := range p.replicaNodes {
@@ -55,11 +55,11 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				gateways[p.group[replicaNode]] = gateway
 				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// Four edges lead to the replica node, so that each further replica costs at least as much as
-			// the one before. The first edge is free, and has room for the copies that the node holds
-			// now. The second is for its old copies, which have to catch up. The third is for copies
-			// built from scratch, up to the number that an even spread would give the node. The fourth is
-			// for any beyond that.
+			// Four edges lead to the replica node, so that each further replica costs at least as
+			// much as the one before. The first edge is free, and has room for the copies that the
+			// node holds now. The second is for its old copies, which have to catch up. The third
+			// is for copies built from scratch, up to the number that an even spread would give the
+			// node. The fourth is for any beyond that.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))
 			for _, part := range [4]struct {

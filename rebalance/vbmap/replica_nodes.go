@@ -44,13 +44,13 @@ type relation struct {
 	// uses is a table in which uses[a][r] is the number of vbuckets that are active on node a and
 	// have a copy on node r, a possible replica node.
 	uses []map[int]int
-	// even[a] is the number of replicas that each of node a's replica nodes would get if the replicas
-	// of a's actives were spread evenly over them, rounded up.
+	// even[a] is the number of replicas that each of node a's replica nodes would get if the
+	// replicas of a's actives were spread evenly over them, rounded up.
 	even []int
 	// activeNodes[n] is the number of nodes that have been chosen to replicate to node n.
 	activeNodes []int
-	// surplus[n] estimates how many replicas node n will get with the choices made so far, minus the
-	// number that it should have. It is negative if the node will get too few.
+	// surplus[n] estimates how many replicas node n will get with the choices made so far, minus
+	// the number that it should have. It is negative if the node will get too few.
 	surplus []int
 	// size is the number of nodes in each group.
 	size []int

@@ -8,8 +8,8 @@ import "slices"
 const (
 	// replicaUneven is the cost of a slight imbalance, and applies in two cases. One is building a
 	// replica on a node that would then hold more of one active node's replicas than an even spread
-	// gives it. The other is giving a node more than its share of the replicas when it also has more
-	// than its share of the actives.
+	// gives it. The other is giving a node more than its share of the replicas when it also has
+	// more than its share of the actives.
 	replicaUneven = 1
 	// replicaWhole is added to replicaToBuild if the node has no old copy of the vbucket to start
 	// from.
@@ -17,8 +17,8 @@ const (
 	// Building a copy.
 	replicaToBuild = int64(1) << 24
 	// replicaTooMany is the cost of giving a node one replica more than its share, which is the
-	// number that it should have, rounded down. The second replica too many costs twice as much, and
-	// so on.
+	// number that it should have, rounded down. The second replica too many costs twice as much,
+	// and so on.
 	replicaTooMany = int64(1) << 38
 	// The cost of sharing a group with another replica of the vbucket. Sharing the active's group
 	// costs twice as much.

@@ -19,11 +19,11 @@ const (
 	seatHandover = int64(1) << 20
 	// Building a copy.
 	seatToBuild = int64(1) << 32
-	// seatTooMany is the cost of giving a node one copy more than its share, which is the number that
-	// it should have, rounded down.
+	// seatTooMany is the cost of giving a node one copy more than its share, which is the number
+	// that it should have, rounded down.
 	seatTooMany = int64(1) << 44
-	// seatActiveTooMany is the cost of giving a node one active more than its rounded-down share. It
-	// is higher than seatTooMany, because balancing the actives matters more than balancing the
+	// seatActiveTooMany is the cost of giving a node one active more than its rounded-down share.
+	// It is higher than seatTooMany, because balancing the actives matters more than balancing the
 	// replicas.
 	seatActiveTooMany = int64(1) << 50
 	// The cost of sharing a group with another copy although another group has none.
@@ -48,8 +48,8 @@ type seats struct {
 type row struct {
 	// Node n has the vertex node+n, and the hub of server group g has the vertex hub+g.
 	node, hub int
-	// entry[n] is the edge from the hub of node n's server group to node n. Its flow is the number of
-	// copies that the node gets through the hub.
+	// entry[n] is the edge from the hub of node n's server group to node n. Its flow is the number
+	// of copies that the node gets through the hub.
 	entry []int
 	// offers has the edges that can carry a copy, by vbucket.
 	offers [][]offer

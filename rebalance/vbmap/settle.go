@@ -240,10 +240,10 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// The flow doesn't ensure that the vbucket gets exactly one active, so the cost of changing the
-		// active is split. The old active earns half of it by staying active, and any other node pays
-		// half of it for becoming active. Costs must not be negative, so another half is added to every
-		// copy, including the replicas.
+		// The flow doesn't ensure that the vbucket gets exactly one active, so the cost of changing
+		// the active is split. The old active earns half of it by staying active, and any other
+		// node pays half of it for becoming active. Costs must not be negative, so another half is
+		// added to every copy, including the replicas.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0

@@ -17,8 +17,8 @@ const (
 	sizeTolerance = 16
 	// maxSize prevents sums from overflowing.
 	maxSize = int64(1) << 44
-	// mostSizeWork limits the search for swaps that even out the nodes' amounts of data. Each node or
-	// copy that the search examines counts as one unit of work.
+	// mostSizeWork limits the search for swaps that even out the nodes' amounts of data. Each node
+	// or copy that the search examines counts as one unit of work.
 	mostSizeWork = 1 << 20
 	// sizeTakers limits the partners for a swap: a node that has too much data only tries this many
 	// of the emptiest nodes.
@@ -130,8 +130,8 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				if slices.Contains(l.replica[vb], to) || l.active[vb] == to || l.costOf(vb, from, to, role)+cost > 0 {
 					continue
 				}
-				// A swap narrows the gap between the two nodes by twice the difference between the two
-				// sizes. So look for a vbucket that is smaller than vb by half of the gap.
+				// A swap narrows the gap between the two nodes by twice the difference between the
+				// two sizes. So look for a vbucket that is smaller than vb by half of the gap.
 				at, _ := slices.BinarySearchFunc(theirs, l.params.Sizes[vb]-gap/2, func(other int, size int64) int {
 					return cmp.Compare(l.params.Sizes[other], size)
 				})

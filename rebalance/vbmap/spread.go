@@ -25,12 +25,12 @@ type spreader struct {
 	// get numbers after those of the plan's nodes.
 	source []int
 	busy   []int64
-	// on[node][role] lists the vbuckets for which the node has that role (active or replica) both in
-	// the current map and in the plan.
+	// on[node][role] lists the vbuckets for which the node has that role (active or replica) both
+	// in the current map and in the plan.
 	on [][2][]int
-	// kind sorts the vbuckets into classes, by their current active and by whether their move builds
-	// a copy, only changes the active, or does nothing. A search only tries one vbucket of each
-	// class, and tried marks the classes that it has already tried.
+	// kind sorts the vbuckets into classes, by their current active and by whether their move
+	// builds a copy, only changes the active, or does nothing. A search only tries one vbucket of
+	// each class, and tried marks the classes that it has already tried.
 	kind  []int
 	tried []bool
 	work  int

@@ -14,7 +14,7 @@ type Stats struct {
 	Nodes map[string]Load
 	// Lost is the number of vbuckets without an active.
 	Lost int
-	// Missing is the number of undefined members, including those of lost vbuckets.
+	// Missing is the number of empty slots in the chains, including the chains of lost vbuckets.
 	Missing int
 }
 

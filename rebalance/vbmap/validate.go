@@ -58,8 +58,8 @@ type Rules struct {
 	// Nodes are the allowed members; nil accepts all.
 	Nodes []string
 	// Complete forbids undefined members, unless there are too few nodes to fill the chain. So a
-	// chain may only have an undefined member if it already contains as many nodes as the field Nodes
-	// lists.
+	// chain may only have an undefined member if it already contains as many nodes as the field
+	// Nodes lists.
 	Complete bool
 }
 

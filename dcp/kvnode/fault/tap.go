@@ -260,9 +260,9 @@ type observedFrame struct {
 	frame mcbp.Frame
 	// vb is -1 if the frame has no vbucket, or it is unknown.
 	vb int
-	// before is the outdated opaque that [StaleOpaque] would put into this frame: the latest one that
-	// differs from the frame's own, among the frames of the same [opaqueKind]. It is valid only if
-	// hasBefore is set.
+	// before is the outdated opaque that [StaleOpaque] would put into this frame: the latest one
+	// that differs from the frame's own, among the frames of the same [opaqueKind]. It is valid
+	// only if hasBefore is set.
 	before    mcbp.Opaque
 	hasBefore bool
 	// firings is how many times the fault has fired, including this time.
@@ -366,8 +366,8 @@ type frameHistory struct {
 
 	mu sync.Mutex
 	// requests and older map unanswered requests to their vbuckets. New entries go into requests.
-	// When that map reaches half of maxRequests, it replaces older and a new map is started, so that
-	// the oldest entries are forgotten. No request is in both maps.
+	// When that map reaches half of maxRequests, it replaces older and a new map is started, so
+	// that the oldest entries are forgotten. No request is in both maps.
 	requests, older map[request]int
 	kinds           map[opaqueKind]opaques
 	mutes           map[request]struct{}

@@ -214,8 +214,8 @@ func monitor(
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", requireToken(token, promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
-		// Report the agent as healthy even if no manager is connected to it. A failed health check may
-		// get the agent restarted, which wouldn't bring the manager back, and would interrupt
+		// Report the agent as healthy even if no manager is connected to it. A failed health check
+		// may get the agent restarted, which wouldn't bring the manager back, and would interrupt
 		// replication into the agent's node.
 		web.Answer(w, http.StatusOK, struct {
 			Status string `json:"status"`

@@ -205,8 +205,9 @@ func (c *bucketsEditCommand) run(s streams) int {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
-			// Turn off the API client's warnings. If the edit affects the store's format, the warning
-			// about that is also in change.Limits, which is printed below, so it would appear twice.
+			// Turn off the API client's warnings. If the edit affects the store's format, the
+			// warning about that is also in change.Limits, which is printed below, so it would
+			// appear twice.
 			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
 			return err
 		})

@@ -104,8 +104,8 @@ type commandLine struct {
 	// parsed, and may be unset.
 	chosen command
 	name   string
-	// The field typed lists the flags that appear on the command line. The field empty lists those of
-	// them that were given an empty value, as in --group "".
+	// The field typed lists the flags that appear on the command line. The field empty lists those
+	// of them that were given an empty value, as in --group "".
 	typed, empty []string
 	// swallowed is an error if a flag has taken another flag as its value.
 	swallowed error
@@ -173,9 +173,9 @@ func (c *commandLine) run(s streams) int {
 	e := effectOf(c.chosen)
 	if e == serves || e == handsOver {
 		// These commands must not fail just because their output can't be written. A service should
-		// keep running without its log. And a command that has handed this machine's vbuckets over to
-		// other nodes must exit with success, because its exit status is what allows the machine to
-		// reboot.
+		// keep running without its log. And a command that has handed this machine's vbuckets over
+		// to other nodes must exit with success, because its exit status is what allows the machine
+		// to reboot.
 		outliveReaders()
 		return c.chosen.run(s.unchecked())
 	}

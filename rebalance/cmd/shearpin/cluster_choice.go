@@ -41,8 +41,8 @@ type clusterChoice struct {
 	control string
 	// The field file is the path of a manager's configuration. The field folder is only set if that
 	// file is inside a cluster folder written by init, and is then the path of that folder. Such a
-	// file is a copy of another machine's configuration, so its local paths and addresses don't apply
-	// here.
+	// file is a copy of another machine's configuration, so its local paths and addresses don't
+	// apply here.
 	file, folder string
 }
 
@@ -93,9 +93,10 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 // cluster folder, and not through the variable SHEARPIN_CONTROL.
 type needingFiles interface {
 	// files says how the command finds its cluster. The result config is the path of the
-	// configuration file or cluster folder that the command uses, in the form that --config accepts.
-	// The result choosing lists the flags with which the user can select another cluster. If choosing
-	// is nil, the command needs no files this time, and follows SHEARPIN_CONTROL like other commands.
+	// configuration file or cluster folder that the command uses, in the form that --config
+	// accepts. The result choosing lists the flags with which the user can select another cluster.
+	// If choosing is nil, the command needs no files this time, and follows SHEARPIN_CONTROL like
+	// other commands.
 	files() (config string, choosing []string)
 }
 

@@ -48,9 +48,9 @@ func (c *hostChange) parse(label string, hosts, addresses []string) error {
 			return badFlag("--addresses", printable.Text(text), err.Error())
 		}
 		c.addresses[name] = append(c.addresses[name], others...)
-		// Addresses for a machine that is not being added imply a renewal of certificates. That is so
-		// even if the folder already lists these addresses, because the machine may not have received
-		// the certificates for them yet.
+		// Addresses for a machine that is not being added imply a renewal of certificates. That is
+		// so even if the folder already lists these addresses, because the machine may not have
+		// received the certificates for them yet.
 		c.renew = c.renew || !slices.Contains(layout.Names(c.hosts), name)
 	}
 	return nil

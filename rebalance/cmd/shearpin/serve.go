@@ -65,9 +65,9 @@ func runService[File interface{ CheckFiles() (config.Errors, error) }](
 		level.Set(logging.Level.Slog())
 		log := logOf(logging, level, s.err)
 		for _, w := range warnings {
-			// Skip three warnings. The warning about the store usually just says that the store is new,
-			// which is normal. The warnings about the listening address and the password are logged
-			// elsewhere.
+			// Skip three warnings. The warning about the store usually just says that the store is
+			// new, which is normal. The warnings about the listening address and the password are
+			// logged elsewhere.
 			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" {
 				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
 			}

@@ -154,10 +154,10 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// Normally only critical findings make the cluster unhealthy. Warnings mustn't, because a
-			// rolling upgrade waits for a healthy cluster while one manager is down. The exception is the
-			// time before the leader's first check of etcd, in which every finding keeps the command
-			// waiting.
+			// Normally only critical findings make the cluster unhealthy. Warnings mustn't, because
+			// a rolling upgrade waits for a healthy cluster while one manager is down. The
+			// exception is the time before the leader's first check of etcd, in which every finding
+			// keeps the command waiting.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -174,17 +174,18 @@ func (c *waitCommand) poll(
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
-		// The status only has the result of the leader's latest periodic check of the other managers.
-		// If that check began before this command did, a manager may have been stopped since, so wait
-		// for the next check.
+		// The status only has the result of the leader's latest periodic check of the other
+		// managers. If that check began before this command did, a manager may have been stopped
+		// since, so wait for the next check.
 		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed {
 			missing = append(missing, "the managers have not been checked since this command began")
 		}
 	}
 	if c.Settled {
 		// Ignore a stalled disk on the node that is about to be restarted. That is only safe if the
-		// node hands its vbuckets over before the restart. A restart in place has no handover, but it
-		// is still safe: it also waits with --healthy, and that condition does notice the stalled disk.
+		// node hands its vbuckets over before the restart. A restart in place has no handover, but
+		// it is still safe: it also waits with --healthy, and that condition does notice the
+		// stalled disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {

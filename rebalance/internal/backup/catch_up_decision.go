@@ -18,7 +18,8 @@ type checkpoint struct {
 	UUID      string     `json:"uuid"`
 	Positions []position `json:"positions"`
 	Checked   time.Time  `json:"checked"`
-	// TombstoneEdit identifies the last edit of the target bucket's tombstone age before that check.
+	// TombstoneEdit identifies the last edit of the target bucket's tombstone age before that
+	// check.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
 	// Applied is the number of the last backup that the target bucket was found to equal. Begun is
 	// the number of the backup that a catch-up last began to apply, so it is higher than Applied
@@ -26,8 +27,9 @@ type checkpoint struct {
 	Applied int    `json:"applied"`
 	Begun   int    `json:"begun"`
 	ID      string `json:"id"`
-	// Collections maps the id of each collection in the target bucket to its id in the source bucket.
-	// Ids are used because names wouldn't show that a collection was dropped and created again.
+	// Collections maps the id of each collection in the target bucket to its id in the source
+	// bucket. Ids are used because names wouldn't show that a collection was dropped and created
+	// again.
 	Collections map[uint32]uint32 `json:"collections"`
 }
 

@@ -21,8 +21,8 @@ type destination struct {
 	// planned is only set in a dry run. It means that the collection doesn't exist, and that a real
 	// restore would create it.
 	planned bool
-	// refused is the reason why the collection can't be created, if any. leftOut counts the documents
-	// that are therefore not restored.
+	// refused is the reason why the collection can't be created, if any. leftOut counts the
+	// documents that are therefore not restored.
 	refused error
 	leftOut atomic.Int64
 	// limit is the collection's maxTTL. shortened counts the restored documents that expire earlier
@@ -64,8 +64,8 @@ func (r *restoration) mapCollections(ctx context.Context, saved collections.Mani
 		r.collections[old] = &destination{name: cmp.Or(r.policy.Into, name)}
 	}
 	if r.policy.WholeManifest && !r.policy.DryRun {
-		// Try to set the backup's whole manifest. If that is refused, the code below adds the missing
-		// collections instead.
+		// Try to set the backup's whole manifest. If that is refused, the code below adds the
+		// missing collections instead.
 		if _, err := r.editManifest(ctx, collections.Restore{Whole: saved.Text()}); err != nil && refusalIn(err) == nil {
 			return err
 		}

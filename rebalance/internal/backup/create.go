@@ -38,9 +38,9 @@ type Schedule struct {
 	// the collections of every vbucket, and renames those that contradict each other. The user must
 	// be allowed to read statistics.
 	InConflict bool
-	// Emptied reports which vbuckets have lost all their documents, in the bucket identified by uuid.
-	// It reports a vbucket until its loss has been acknowledged. The backups that contain the lost
-	// documents are not deleted, regardless of Keep.
+	// Emptied reports which vbuckets have lost all their documents, in the bucket identified by
+	// uuid. It reports a vbucket until its loss has been acknowledged. The backups that contain the
+	// lost documents are not deleted, regardless of Keep.
 	//
 	// If the result known is false, any recreated vbucket may have suffered such a loss. If Emptied
 	// is nil, no vbucket has.
@@ -140,9 +140,9 @@ type creation struct {
 	// expirations asks the nodes to mark expirations in their streams, so that they can be
 	// distinguished from deletions.
 	expirations bool
-	// followsMoves makes the streams of an ephemeral bucket continue from their positions even if the
-	// map has changed, and so a vbucket may have moved. The positions keep the old map's version, so
-	// that the next read of those vbuckets starts from seqno 0: see [vbucket.underMap].
+	// followsMoves makes the streams of an ephemeral bucket continue from their positions even if
+	// the map has changed, and so a vbucket may have moved. The positions keep the old map's
+	// version, so that the next read of those vbuckets starts from seqno 0: see [vbucket.underMap].
 	followsMoves bool
 	// inConflict is the value of [Schedule].InConflict. The field warnings holds the warnings about
 	// the bucket's collections.
@@ -225,8 +225,8 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 			return err
 		}
 		// An increment is unsafe if tombstones may have been purged since the earlier backup. The
-		// engine can't be relied on to refuse the stream: a copy that was built after the purge has no
-		// record of it, and would send an increment that lacks those deletions.
+		// engine can't be relied on to refuse the stream: a copy that was built after the purge has
+		// no record of it, and would send an increment that lacks those deletions.
 		mayHavePurgedSince := func(x *index) bool {
 			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
 		}

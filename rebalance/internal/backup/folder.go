@@ -67,8 +67,8 @@ func scan(folder string) (entries []entry, err error) {
 // load reads the index of a backup. It returns nil if the backup was interrupted before it had one.
 func load(dir string) (*index, error) {
 	// A running backup may rename its unfinished index to the finished one at any moment. Read the
-	// unfinished index first, so that we can't miss both. A copy of the folder may even contain both
-	// files, in which case the finished index counts.
+	// unfinished index first, so that we can't miss both. A copy of the folder may even contain
+	// both files, in which case the finished index counts.
 	unfinished, unreadable := readIndex(filepath.Join(dir, unfinishedName))
 	path := filepath.Join(dir, indexName)
 	x, err := readIndex(path)

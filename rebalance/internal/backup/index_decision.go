@@ -50,8 +50,8 @@ type position struct {
 	// 0.
 	UUID  uint64 `json:"uuid,string"`
 	Seqno uint64 `json:"seqno"`
-	// Manifest is the highest manifest UID in the collection events that the vbucket has streamed so
-	// far.
+	// Manifest is the highest manifest UID in the collection events that the vbucket has streamed
+	// so far.
 	Manifest uint64 `json:"manifest,omitempty"`
 	// Map is the version of the map under which a vbucket of an ephemeral bucket was read. Since
 	// 1.0.

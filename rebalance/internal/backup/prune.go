@@ -76,9 +76,10 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 		}
 		err = p.deleteAt(ctx, t, seqno)
 		if errors.Is(err, errNoDocument) {
-			// The unreadable item is not a document. It may be the prepare of a durable write, which
-			// stays in the file with a second copy of the value. Compact the file, because a compaction
-			// drops a prepare without reading it. If the file has any other damage, the compaction fails.
+			// The unreadable item is not a document. It may be the prepare of a durable write,
+			// which stays in the file with a second copy of the value. Compact the file, because a
+			// compaction drops a prepare without reading it. If the file has any other damage, the
+			// compaction fails.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
 			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
@@ -165,9 +166,9 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	if err != nil {
 		return err
 	}
-	// A stream of keys doesn't include the CAS, so fetch it separately. Do that before the GET below
-	// checks that the document is unreadable. If a client writes the document after that check, the
-	// CAS no longer matches, and the deletion fails.
+	// A stream of keys doesn't include the CAS, so fetch it separately. Do that before the GET
+	// below checks that the document is unreadable. If a client writes the document after that
+	// check, the CAS no longer matches, and the deletion fails.
 	cas, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: t.VB, Key: key})
 	if err != nil {
 		return fmt.Errorf("reading the document's metadata: %w", err)
@@ -187,8 +188,8 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
 	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
 		// The deletion has failed for one of two reasons:
-		//   - The document has extended attributes, so the engine tried to read the value in order to
-		//     keep the system attributes.
+		//   - The document has extended attributes, so the engine tried to read the value in order
+		//     to keep the system attributes.
 		//   - The bucket has a minimum durability, so the deletion needs a majority of the copies.
 		//
 		// SET_WITH_META has neither problem, so use it to write an empty version that has already

@@ -191,8 +191,8 @@ type restoration struct {
 	collections map[uint32]*destination
 	counts      tally
 	tooBig      atomic.Pointer[[]byte]
-	// diskless, lww and maxTTL are the bucket's settings; maxTTL is in seconds. shortened counts the
-	// restored documents that expire earlier because of maxTTL.
+	// diskless, lww and maxTTL are the bucket's settings; maxTTL is in seconds. shortened counts
+	// the restored documents that expire earlier because of maxTTL.
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64

@@ -85,8 +85,9 @@ type Policy struct {
 	// Delete deletes the documents that the backup records as deleted. If Overwrite is set too, it
 	// also deletes the documents whose version in the backup has expired.
 	Delete bool
-	// CatchUp applies only the changes between an earlier backup and the chosen one. The bucket must
-	// equal that earlier backup, or it is refused. CatchUp can't be combined with any other option.
+	// CatchUp applies only the changes between an earlier backup and the chosen one. The bucket
+	// must equal that earlier backup, or it is refused. CatchUp can't be combined with any other
+	// option.
 	CatchUp bool
 	// DryRun counts what a restore would do, and changes nothing.
 	DryRun bool
@@ -101,8 +102,8 @@ type Policy struct {
 	// Into is the target collection; by default, the one with the same name. If it is set, the
 	// [Source] must select exactly one collection.
 	Into string
-	// WholeManifest restores the backup's manifest in one step, including its ids, provided that the
-	// bucket has never had collections. It also gives existing collections the maxTTL from the
+	// WholeManifest restores the backup's manifest in one step, including its ids, provided that
+	// the bucket has never had collections. It also gives existing collections the maxTTL from the
 	// backup, if they have none.
 	WholeManifest bool
 }
@@ -199,15 +200,15 @@ const (
 var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWithMeta, opDelWithMeta, mcbp.OpDelete}
 
 const (
-	// newCASWithoutResolution combines two options of SET_WITH_META: the engine generates a new CAS,
-	// and skips conflict resolution.
+	// newCASWithoutResolution combines two options of SET_WITH_META: the engine generates a new
+	// CAS, and skips conflict resolution.
 	newCASWithoutResolution = 0x0c
 	// forceAccept is an option that lww buckets require unless the engine generates the CAS. Other
 	// buckets reject the option.
 	forceAccept = 0x02
 	// casOffset is added to a restored document's CAS in the requests that can't ask the engine to
-	// generate a new CAS. A conditional write by a client that still holds the old CAS then fails, as
-	// it should. The offset is half the range of the CAS's logical counter, or about 33 µs.
+	// generate a new CAS. A conditional write by a client that still holds the old CAS then fails,
+	// as it should. The offset is half the range of the CAS's logical counter, or about 33 µs.
 	casOffset = 1 << 15
 )
 
@@ -220,8 +221,9 @@ func (w *write) request() mcbp.Packet {
 	if w.deleted && w.replaces == 0 {
 		rev, cas = 1, casOffset
 	}
-	// For a tombstone, the engine takes the expiry field as the time of deletion. Our tombstones have
-	// an expiry of 0, which makes the engine use the current time, so it doesn't purge them at once.
+	// For a tombstone, the engine takes the expiry field as the time of deletion. Our tombstones
+	// have an expiry of 0, which makes the engine use the current time, so it doesn't purge them at
+	// once.
 	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
 	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
 	if w.step == opSetWithMeta || w.replaces != 0 {

@@ -39,8 +39,8 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries lists the folder's backups up to the chosen one. chain is the chosen backup with those
-	// that it builds on, or nil if different vbuckets come from different backups.
+	// entries lists the folder's backups up to the chosen one. chain is the chosen backup with
+	// those that it builds on, or nil if different vbuckets come from different backups.
 	entries []entry
 	chain   chain
 	// lacking is an error that lists the vbuckets that are in no backup.

@@ -27,8 +27,8 @@ type Demotion struct {
 }
 
 const (
-	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the time
-	// for which a manager waits for the agent's answer.
+	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the
+	// time for which a manager waits for the agent's answer.
 	demoteWait = 1500 * time.Millisecond
 	// demoteTimeout is the timeout of one attempt, demoteInterval the time between two.
 	demoteTimeout  = 10 * time.Second

@@ -77,9 +77,9 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// The copy is only known to be complete up to the seqno that the move has waited for. It may
-		// not be complete up to info.High, because the next snapshot may begin while the engine puts
-		// its answer together.
+		// The copy is only known to be complete up to the seqno that the move has waited for. It
+		// may not be complete up to info.High, because the next snapshot may begin while the engine
+		// puts its answer together.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err

@@ -137,8 +137,8 @@ func checkFile(stats map[string]uint64, maxBytes uint64) error {
 	case stats["db_file_size"] > maxBytes:
 		return fmt.Errorf("the file has grown to more than %d MiB", maxBytes>>20)
 	case stats["last_persisted_snap_end"] > stats["high_seqno"]:
-		// This active was promoted from a replica in the middle of a snapshot, and has not been written
-		// to since. A replica that was built by copying this file would have to roll back.
+		// This active was promoted from a replica in the middle of a snapshot, and has not been
+		// written to since. A replica that was built by copying this file would have to roll back.
 		return errors.New("the file ends in the middle of a DCP snapshot")
 	}
 	return nil

@@ -49,8 +49,8 @@ const (
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// The field commands says how many of the worker's commands had begun, and how many had ended, at
-	// the time when the engine was asked.
+	// The field commands says how many of the worker's commands had begun, and how many had ended,
+	// at the time when the engine was asked.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo

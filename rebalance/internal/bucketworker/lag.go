@@ -150,9 +150,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 	}
 	defer func() {
 		// Reset the connection after two timeouts in a row, because it may hang permanently. Don't
-		// reset it after the first timeout, which may just mean that the link is slow. A new connection
-		// has no backlog, so its poll would succeed, and hide the slow link before the manager has seen
-		// the lag.
+		// reset it after the first timeout, which may just mean that the link is slow. A new
+		// connection has no backlog, so its poll would succeed, and hide the slow link before the
+		// manager has seen the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()
@@ -160,8 +160,8 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// Don't report the seqnos of a restarted engine until it admits clients. They would replace the
-		// seqnos that were recorded before the restart, which the manager needs until then.
+		// Don't report the seqnos of a restarted engine until it admits clients. They would replace
+		// the seqnos that were recorded before the restart, which the manager needs until then.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

@@ -21,8 +21,8 @@ type process struct {
 	machine machine
 	lastID  int
 	callers map[int]actors.From
-	// The context fence is cancelled when a higher epoch begins or the manager is gone. Requests that
-	// have not been sent to a node by then are dropped.
+	// The context fence is cancelled when a higher epoch begins or the manager is gone. Requests
+	// that have not been sent to a node by then are dropped.
 	fence    context.Context
 	endFence context.CancelCauseFunc
 }
@@ -110,9 +110,9 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	case idleSince:
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
 	case workercmd.Ahead:
-		// An Ahead also carries the caller's next command, so that a remote agent can start it early
-		// and save a round trip. This worker runs in the same program as its caller, so there is
-		// nothing to save. It ignores the next command.
+		// An Ahead also carries the caller's next command, so that a remote agent can start it
+		// early and save a round trip. This worker runs in the same program as its caller, so there
+		// is nothing to save. It ignores the next command.
 		return p.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:
 		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))
@@ -175,9 +175,9 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Cancel all pending waits for the node to persist writes, because one that the node never
-				// answers would block the others. They were requested in older epochs, and their callers
-				// have either gone or will ask again.
+				// Cancel all pending waits for the node to persist writes, because one that the
+				// node never answers would block the others. They were requested in older epochs,
+				// and their callers have either gone or will ask again.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})

@@ -37,8 +37,9 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 		estimate, err := w.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
 		return workercmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
 	case workercmd.AwaitPersisted:
-		// This wait needs no deadline. The engine has its own timeout, and the move that asked notices
-		// if there is no progress. The wait also ends when the connection closes or the worker stops.
+		// This wait needs no deadline. The engine has its own timeout, and the move that asked
+		// notices if there is no progress. The wait also ends when the connection closes or the
+		// worker stops.
 		err := w.nodes.persistence.wait(ctx, r.VB, r.Seqno)
 		if errors.Is(err, mcbp.StatusTemporaryFailure) {
 			return workercmd.Persisted{Again: true}, nil

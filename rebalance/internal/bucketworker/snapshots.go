@@ -73,8 +73,8 @@ type snapshotTracker struct {
 	ended  uint64
 	resets map[uint16]*copyResets
 	last   *snapshotReading
-	// The field built has, for each copy that a move has built, the reading that was taken just after
-	// the build. It may be newer than the last regular reading of all copies.
+	// The field built has, for each copy that a move has built, the reading that was taken just
+	// after the build. It may be newer than the last regular reading of all copies.
 	built map[uint16]*snapshotReading
 }
 

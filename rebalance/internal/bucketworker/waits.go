@@ -139,8 +139,9 @@ func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) 
 			return
 		}
 		for interval := queuePollInterval; timing.Sleep(ctx, interval); {
-			// Take the list of queued waits before reading the seqnos. Otherwise a wait that began after
-			// the read could be ended by the seqno of an old copy, which has been replaced since.
+			// Take the list of queued waits before reading the seqnos. Otherwise a wait that began
+			// after the read could be ended by the seqno of an old copy, which has been replaced
+			// since.
 			queue := w.queue()
 			if len(queue) == 0 {
 				break
@@ -171,8 +172,8 @@ func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
 		}
 	})
 	if err != nil {
-		// It is enough to log this error, because the poll is only a shortcut. Each queued wait still
-		// gets a connection in its turn, and reports any error that it meets there.
+		// It is enough to log this error, because the poll is only a shortcut. Each queued wait
+		// still gets a connection in its turn, and reports any error that it meets there.
 		w.log.Debug("persisted_seqnos_not_read", "err", err)
 		return nil
 	}

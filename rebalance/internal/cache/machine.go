@@ -32,8 +32,9 @@ const (
 	// raised by one step.
 	//
 	// The delay is long because a short age makes the engine purge tombstones, so their usage drops
-	// at once although the load hasn't changed. If the age were raised after each such drop, and the
-	// manager then went away, the cache would be left with an age that is too long for its load.
+	// at once although the load hasn't changed. If the age were raised after each such drop, and
+	// the manager then went away, the cache would be left with an age that is too long for its
+	// load.
 	lengthenAfter = 10 * time.Minute
 	// crowdedAfter is how long a node that isn't full must be crowded (its replicas don't fit into
 	// its quota) before the nodes with those replicas' actives are made to evict. It spans two
@@ -43,8 +44,8 @@ const (
 	// checks its watermarks every 5 s, plus one health check.
 	reactionTime = 8 * time.Second
 	// raiseAfter is the delay before a node's lowered watermarks are raised by one step. It starts
-	// again whenever one of the node's actives has a replica on a crowded node, which is a node whose
-	// replicas don't fit into its quota.
+	// again whenever one of the node's actives has a replica on a crowded node, which is a node
+	// whose replicas don't fit into its quota.
 	raiseAfter = 30 * time.Second
 )
 

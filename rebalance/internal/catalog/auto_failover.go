@@ -73,9 +73,9 @@ type Healing struct {
 	// Stops lists the engines that are being shut down on purpose, or have been, and are not back
 	// yet.
 	Stops []CleanStop `json:"stops,omitempty"`
-	// MembersChanged is when the members last changed while a node was waiting for permission to shut
-	// down. Such a change suggests that machines are being replaced, so the permission is delayed.
-	// The time is stored so that a new leader delays it too.
+	// MembersChanged is when the members last changed while a node was waiting for permission to
+	// shut down. Such a change suggests that machines are being replaced, so the permission is
+	// delayed. The time is stored so that a new leader delays it too.
 	MembersChanged time.Time `json:"members_changed,omitzero"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`

@@ -73,9 +73,9 @@ type ClusterDocument struct {
 	// Moved lists the members whose new addresses or groups have not been published yet.
 	Moved []string `json:"moved,omitempty"`
 	// Discarded lists, for each member, the buckets in which the member's diverged copies have been
-	// deleted with an operator's permission. The permission can only be used once in each bucket, so
-	// it no longer applies to these buckets. A member's entries are removed once the permission has
-	// ended for all buckets.
+	// deleted with an operator's permission. The permission can only be used once in each bucket,
+	// so it no longer applies to these buckets. A member's entries are removed once the permission
+	// has ended for all buckets.
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents lists the agents that have not been notified yet that their node no longer uses
 	// them.

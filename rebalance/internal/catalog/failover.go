@@ -16,12 +16,13 @@ const (
 	// buckets, and they aren't added back automatically.
 	RequestedFailover FailoverKind = "requested"
 	// AutomaticFailover is a failover that the manager has started by itself. It skips any bucket
-	// that can't be failed over safely. Such a bucket keeps its map, and waits for the nodes to come
-	// back.
+	// that can't be failed over safely. Such a bucket keeps its map, and waits for the nodes to
+	// come back.
 	AutomaticFailover FailoverKind = "automatic"
-	// PartialFailover is a failover that Reconcile has started. Like an automatic failover, it skips
-	// any bucket that can't be failed over safely. A manager of release 0.9 doesn't know this kind.
-	// It resumes such a failover as a RequestedFailover, and refuses it if that would lose data.
+	// PartialFailover is a failover that Reconcile has started. Like an automatic failover, it
+	// skips any bucket that can't be failed over safely. A manager of release 0.9 doesn't know this
+	// kind. It resumes such a failover as a RequestedFailover, and refuses it if that would lose
+	// data.
 	PartialFailover FailoverKind = "partial"
 )
 

@@ -35,10 +35,10 @@ type Members struct {
 
 	mu   sync.RWMutex
 	list []cluster.Member
-	// The field tried lists the nodes that [Members.Try] has made reachable for a while, so that the
-	// manager can contact them before it stores a change. Each is either a node that is about to be
-	// added, or a member with new settings. Such a member is listed under a temporary name, because
-	// its real name still refers to its old settings.
+	// The field tried lists the nodes that [Members.Try] has made reachable for a while, so that
+	// the manager can contact them before it stores a change. Each is either a node that is about
+	// to be added, or a member with new settings. Such a member is listed under a temporary name,
+	// because its real name still refers to its old settings.
 	tried map[string]triedNode
 	// latest is the latest document seen, and revision its revision.
 	latest   *ClusterDocument

@@ -20,11 +20,11 @@ type PendingReturn struct {
 	Earlier int `json:"earlier,omitempty"`
 	// Planned means that the failover was part of a handover.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets that the node doesn't have to rejoin, because it wasn't serving them,
-	// wasn't failed over in them, or has already rejoined them.
+	// Without lists the buckets that the node doesn't have to rejoin, because it wasn't serving
+	// them, wasn't failed over in them, or has already rejoined them.
 	//
-	// The list is safe under older managers too. Every release that can add nodes back automatically
-	// preserves it, and doesn't discard the node's copies of these buckets.
+	// The list is safe under older managers too. Every release that can add nodes back
+	// automatically preserves it, and doesn't discard the node's copies of these buckets.
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`

@@ -46,8 +46,8 @@ import (
 // so read the key after each change.
 type SettlingStore interface {
 	store.Store
-	// Settle makes sure that the writes that have failed with an unknown outcome have no effect, now
-	// or later. It undoes those that the store has applied.
+	// Settle makes sure that the writes that have failed with an unknown outcome have no effect,
+	// now or later. It undoes those that the store has applied.
 	Settle(ctx context.Context) error
 	// KeepSettling calls Settle whenever that is needed, until ctx ends.
 	KeepSettling(ctx context.Context)
@@ -98,12 +98,12 @@ type settlingStore struct {
 	guardedStore
 	wake chan struct{}
 	// The field undone counts how often a failed write has been settled, which means undone or kept
-	// from taking effect. If the count changes during a read, the read may have seen a value that has
-	// since been undone, so the read is repeated.
+	// from taking effect. If the count changes during a read, the read may have seen a value that
+	// has since been undone, so the read is repeated.
 	undone atomic.Uint64
 
-	// locks has a lock for each key. It is held while the key is written, and while a failed write to
-	// the key is being undone.
+	// locks has a lock for each key. It is held while the key is written, and while a failed write
+	// to the key is being undone.
 	locks enginecmd.KeyedLock
 
 	mu sync.Mutex
@@ -116,14 +116,14 @@ type settlingStore struct {
 type attempt struct {
 	before store.Entry
 	// values has the values that the failed or running writes have tried to store. The store may
-	// still apply any of these writes, in place of the entry in the field before. The list is emptied
-	// once it is certain that they have no effect.
+	// still apply any of these writes, in place of the entry in the field before. The list is
+	// emptied once it is certain that they have no effect.
 	values [][]byte
-	// restored is the key's revision after its old value was written again in order to undo a failed
-	// write. It is 0 if that hasn't happened.
+	// restored is the key's revision after its old value was written again in order to undo a
+	// failed write. It is 0 if that hasn't happened.
 	restored uint64
-	// flushed is when the store answered a request that was sent after the failed writes, which shows
-	// that it has processed those writes. It is zero until then.
+	// flushed is when the store answered a request that was sent after the failed writes, which
+	// shows that it has processed those writes. It is zero until then.
 	flushed time.Time
 }
 

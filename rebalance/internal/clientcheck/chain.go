@@ -40,13 +40,13 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	r := result{first: certificate{name(first.Subject), first.NotAfter, certchain.Fingerprint(first)}}
 
 	// If the manager is configured with CAs, these are the issuers of the engines' certificates. So
-	// there are two cases in which the manager may lack a CA that clients trust: it has no configured
-	// CAs, or this is the management port, whose certificate may have another issuer. In these cases,
-	// an unknown CA doesn't prove that clients would fail.
+	// there are two cases in which the manager may lack a CA that clients trust: it has no
+	// configured CAs, or this is the management port, whose certificate may have another issuer. In
+	// these cases, an unknown CA doesn't prove that clients would fail.
 	mayLackCA := own.RootCAs == nil || port.IsManagement
 	// If the manager may lack the right CA, an expired intermediate certificate doesn't prove that
-	// clients would fail either. It may be a cross-certificate, which clients skip because they trust
-	// a newer root.
+	// clients would fail either. It may be a cross-certificate, which clients skip because they
+	// trust a newer root.
 	maySkipIssuer := mayLackCA && !isTrusted && !now.After(leaf.NotAfter)
 	hasExpired := now.After(r.first.expires)
 	wrongName := checkName(leaf, port.Addr, own.ServerName)

@@ -28,8 +28,8 @@ const (
 	//   - The port has a problem already. The status then soon shows when the problem is cured.
 	//   - The port hasn't worked since this manager began to lead. A new leader then soon reports a
 	//     problem that its predecessor knew.
-	//   - The port hasn't worked since its node came up. If a rolling restart locks clients out, the
-	//     problem is then reported in time to stop it before the next node.
+	//   - The port hasn't worked since its node came up. If a rolling restart locks clients out,
+	//     the problem is then reported in time to stop it before the next node.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts must fail in a row before the port has a problem.
 	maxFailures = 3

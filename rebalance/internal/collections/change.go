@@ -79,9 +79,9 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	answered, r.unread = b.Read(ctx, record)
 	hasNoAnswers := len(answered) == 0 && r.unread != nil
 	if hasNoAnswers && record.UID == 0 {
-		// No node has answered, and the store has no collections on record. That doesn't prove that the
-		// bucket has none: if the bucket was adopted from running nodes, only those nodes may know its
-		// collections.
+		// No node has answered, and the store has no collections on record. That doesn't prove that
+		// the bucket has none: if the bucket was adopted from running nodes, only those nodes may
+		// know its collections.
 		return nil, r.unread
 	}
 	for _, n := range answered {

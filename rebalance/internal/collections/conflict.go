@@ -183,9 +183,9 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		// The loop above assumes that a server had k if it has received the manifest that dropped k.
-		// That is wrong for a server that has k's ID under the name in m: such a server can't have had
-		// k, even though the store had it.
+		// The loop above assumes that a server had k if it has received the manifest that dropped
+		// k. That is wrong for a server that has k's ID under the name in m: such a server can't
+		// have had k, even though the store had it.
 		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)

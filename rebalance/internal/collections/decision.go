@@ -52,8 +52,8 @@ type plan struct {
 	// creates means that the edit has added an entry, and modifies means that it has changed an
 	// entry's settings. Neither is set if the edit only drops entries.
 	creates, modifies bool
-	// writes sends the record's manifest to the nodes that lack it. It is empty while the record has
-	// a [Conflict], because the manifest must not be sent then.
+	// writes sends the record's manifest to the nodes that lack it. It is empty while the record
+	// has a [Conflict], because the manifest must not be sent then.
 	writes []Write
 }
 
@@ -62,10 +62,10 @@ type Write struct {
 	Node string
 	// Has is the uid of the manifest that the node had when it was read.
 	Has uint64
-	// The field First, if set, is an intermediate manifest that is sent before the field Manifest. It
-	// is needed if the engine would refuse to go straight from its present manifest to the new one,
-	// for example because the two have different names for an ID. Replacing the present manifest is
-	// safe, because none of the node's active vbuckets uses it.
+	// The field First, if set, is an intermediate manifest that is sent before the field Manifest.
+	// It is needed if the engine would refuse to go straight from its present manifest to the new
+	// one, for example because the two have different names for an ID. Replacing the present
+	// manifest is safe, because none of the node's active vbuckets uses it.
 	First    *Manifest
 	Manifest Manifest
 }
@@ -114,9 +114,9 @@ func decide(f facts, edit Edit) (plan, error) {
 	for _, n := range f.joining {
 		isReplaceable := n.Manifest.UID <= maxForeignUID
 		if isReplaceable && n.isForeign(next) {
-			// The node will get two manifests: first the default manifest, which clears its leftover
-			// entries, and then ours. Each needs a higher uid than the one before, so our uid must exceed
-			// the node's by two. See [facts.writes].
+			// The node will get two manifests: first the default manifest, which clears its
+			// leftover entries, and then ours. Each needs a higher uid than the one before, so our
+			// uid must exceed the node's by two. See [facts.writes].
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
@@ -176,8 +176,8 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		return nil
 	})
 	// The entries whose creation was taken back above must not be listed as dropped, because nobody
-	// has asked to drop them. A server that hasn't answered may have them after all, and they should
-	// then be merged back into the manifest.
+	// has asked to drop them. A server that hasn't answered may have them after all, and they
+	// should then be merged back into the manifest.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}
@@ -220,7 +220,8 @@ func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
 	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
 	// The contents only count as known under this uid if the store or an engine's own manifest has
-	// the uid. The manifest of a single vbucket isn't enough, because it doesn't report all settings.
+	// the uid. The manifest of a single vbucket isn't enough, because it doesn't report all
+	// settings.
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs

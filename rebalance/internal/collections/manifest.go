@@ -144,7 +144,8 @@ func (m Manifest) Limits() map[uint32]int64 {
 	return limits
 }
 
-// The format of engines and clients. Numbers are hexadecimal text.
+// These types define a manifest's JSON, as engines and clients exchange it. IDs are strings of
+// hexadecimal digits.
 type (
 	manifestJSON struct {
 		Scopes []scopeJSON `json:"scopes"`

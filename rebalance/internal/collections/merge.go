@@ -19,10 +19,10 @@ import (
 type merge struct {
 	Manifest
 
-	// droppedScopes has the scopes that another program has dropped directly on some servers, without
-	// knowing that other servers have a collection in them. Each scope is listed with the servers
-	// that have dropped it. Such a scope stays in the merged manifest until that collection is
-	// dropped too. Until then, the manifest has a [Conflict], and can't be sent.
+	// droppedScopes has the scopes that another program has dropped directly on some servers,
+	// without knowing that other servers have a collection in them. Each scope is listed with the
+	// servers that have dropped it. Such a scope stays in the merged manifest until that collection
+	// is dropped too. Until then, the manifest has a [Conflict], and can't be sent.
 	droppedScopes map[Key][]string
 	// direct covers the uids of the manifests that other programs have written directly to the
 	// servers, and that this merge includes. It becomes [Record.direct] once the merged manifest is
@@ -42,10 +42,10 @@ type reading struct {
 	// That is usually the last stored manifest that the server is known to have had: see
 	// [Record.baseline].
 	baseline uint64
-	// isDetailed means that the merge may rely on this manifest for drops and settings, and not only
-	// for new entries. It is always true for a server's own manifest. For the manifest of a vbucket,
-	// it is only true if that manifest is newer than the server's own, because vbuckets don't report
-	// all settings.
+	// isDetailed means that the merge may rely on this manifest for drops and settings, and not
+	// only for new entries. It is always true for a server's own manifest. For the manifest of a
+	// vbucket, it is only true if that manifest is newer than the server's own, because vbuckets
+	// don't report all settings.
 	isDetailed bool
 }
 
@@ -70,9 +70,9 @@ func (f facts) readings() (all []reading) {
 		if m.UID < baseline && f.record.clashesWith(m) {
 			baseline = m.UID // these copies have refused all later manifests, so they never reached the baseline
 		}
-		// Two kinds of manifest can't have new changes, and are left out. If the uid is lower than one
-		// that the server is known to have had, the engine has forgotten its manifest in a restart. If
-		// the uid is 0, the manifest has never been changed.
+		// Two kinds of manifest can't have new changes, and are left out. If the uid is lower than
+		// one that the server is known to have had, the engine has forgotten its manifest in a
+		// restart. If the uid is 0, the manifest has never been changed.
 		if m.UID >= baseline && m.UID > 0 {
 			all = append(all, reading{m, server, baseline, isDetailed})
 		}
@@ -153,17 +153,18 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
-		// Creating the entries that only w has would take more manifests than there are uids between
-		// the earlier manifest and w. So w isn't derived from the earlier manifest, and has dropped
-		// nothing from it.
+		// Creating the entries that only w has would take more manifests than there are uids
+		// between the earlier manifest and w. So w isn't derived from the earlier manifest, and has
+		// dropped nothing from it.
 		return nil
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
 	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
-		// The two manifests have the same name under different IDs. The writer of w might have dropped
-		// the name and created it again, but that usually takes two manifests, and the uid has only
-		// risen by one. So it is safer to assume that two independent writers have each created the
-		// name. That is treated as a [Conflict], which keeps the documents of both entries.
+		// The two manifests have the same name under different IDs. The writer of w might have
+		// dropped the name and created it again, but that usually takes two manifests, and the uid
+		// has only risen by one. So it is safer to assume that two independent writers have each
+		// created the name. That is treated as a [Conflict], which keeps the documents of both
+		// entries.
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {

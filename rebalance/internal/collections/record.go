@@ -26,9 +26,9 @@ import (
 // See [AfterRestore] for the other fields.
 type Record struct {
 	Manifest
-	// agreed is the uid of a stored manifest that all servers have reached. A server that is missing
-	// from the field seen is assumed to be at this uid. The record needn't list the changes up to
-	// this uid any more, so [Record.confirmed] removes them.
+	// agreed is the uid of a stored manifest that all servers have reached. A server that is
+	// missing from the field seen is assumed to be at this uid. The record needn't list the changes
+	// up to this uid any more, so [Record.confirmed] removes them.
 	//
 	// Invariant: agreed is at most the manifest's uid, and at most every uid in seen.
 	agreed uint64
@@ -37,17 +37,18 @@ type Record struct {
 	// if it isn't known to have taken any. See [Record.baseline].
 	seen map[string]uint64
 	// changed lists the scopes and collections that were created, edited or dropped in the stored
-	// manifest, for as long as some server may have missed that change. An entry that is listed here
-	// but isn't in the manifest has been dropped. If a server still has such an entry, the server is
-	// behind, and the entry must not be merged back.
+	// manifest, for as long as some server may have missed that change. An entry that is listed
+	// here but isn't in the manifest has been dropped. If a server still has such an entry, the
+	// server is behind, and the entry must not be merged back.
 	//
 	// Invariant: the uid of each change is higher than the uid in the field agreed, and at most the
 	// manifest's uid.
 	changed map[Key]change
-	// direct covers the uids of the manifests that another program has sent straight to the engines,
-	// and whose result has been merged into the store. Such a program may write several manifests in
-	// a row. So if a server comes back with a uid inside this range, it may still have entries that
-	// the program went on to drop. The range is emptied once all servers have reached its end.
+	// direct covers the uids of the manifests that another program has sent straight to the
+	// engines, and whose result has been merged into the store. Such a program may write several
+	// manifests in a row. So if a server comes back with a uid inside this range, it may still have
+	// entries that the program went on to drop. The range is emptied once all servers have reached
+	// its end.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
@@ -58,8 +59,8 @@ type Record struct {
 	// has, because a [Conflict] keeps the manifests from being merged. Each is listed with the
 	// servers that have it, so that it isn't forgotten if all of those servers stop answering.
 	//
-	// The list also has two kinds of dropped entry that are still part of a conflict: scopes in which
-	// other servers have a collection, and entries whose IDs have been reused (see
+	// The list also has two kinds of dropped entry that are still part of a conflict: scopes in
+	// which other servers have a collection, and entries whose IDs have been reused (see
 	// [facts.predecessors]).
 	//
 	// Invariant: unshared is empty unless Conflict is set.

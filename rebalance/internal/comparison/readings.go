@@ -24,11 +24,11 @@ import (
 // proved. Package verify explains why that is enough.
 
 const (
-	// documentRounds is how many times the copies must be read, with the same fault each time, before
-	// that fault counts as proved.
+	// documentRounds is how many times the copies must be read, with the same fault each time,
+	// before that fault counts as proved.
 	//
-	// The first round only narrows the search: most of the differences that it finds are writes that
-	// were still on their way to the replica. The second round follows without waiting for the
+	// The first round only narrows the search: most of the differences that it finds are writes
+	// that were still on their way to the replica. The second round follows without waiting for the
 	// replica. The replica then has to catch up with its active, and a difference is proved if the
 	// third round still finds it.
 	documentRounds = 3

@@ -15,9 +15,9 @@ import (
 // Caller is a node that asks for permission to stop.
 type Caller struct {
 	Node string
-	// IsOut means that the node has lost actives or replicas, in a handover or a failure, and hasn't
-	// got them back yet. The cluster is then unbalanced, but that is no reason to refuse this node
-	// permission to stop.
+	// IsOut means that the node has lost actives or replicas, in a handover or a failure, and
+	// hasn't got them back yet. The cluster is then unbalanced, but that is no reason to refuse
+	// this node permission to stop.
 	IsOut bool
 	// HasBegun is set once the node has started to hand its vbuckets over. The cluster then looks
 	// busy and unbalanced because of those moves, which is no reason to refuse this node permission
@@ -38,9 +38,11 @@ var lasting = []cluster.WarningKind{
 	cluster.WarningCertificate, cluster.WarningUnchecked, cluster.WarningUnpersisted,
 }
 
-// Obstacles returns the reasons in the status s why the caller c gets no permission to stop. It
-// leaves two kinds of reason to package healing: other nodes' stops, and empty slots in the chains.
-// That package knows whether the caller itself has caused them, which the status doesn't show.
+// Obstacles lists what keeps the caller from getting permission to stop, as far as the cluster's
+// status shows it.
+//
+// It ignores the stops of other nodes, and empty slots in the chains. The status doesn't show
+// whether the caller has caused those itself, so the healing package checks them instead.
 func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s)
 	if c.HasBegun {
@@ -63,10 +65,10 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// Once the handover has begun, ignore b.Map, which counts the vbuckets that are moving or out of
-	// sync. The counts don't say which node is behind, and may be due to the handover's own moves.
-	// Ignoring them is safe, because the handover only ends once the copies on all other nodes have
-	// caught up.
+	// Once the handover has begun, ignore b.Map, which counts the vbuckets that are moving or out
+	// of sync. The counts don't say which node is behind, and may be due to the handover's own
+	// moves. Ignoring them is safe, because the handover only ends once the copies on all other
+	// nodes have caught up.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}

@@ -229,9 +229,9 @@ func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
 		return none, err
 	}
 	defer at.Reset() // the connection is left without a bucket
-	// Delete the bucket over the connection on which its ID was just checked. If the engine restarts
-	// meanwhile, that connection breaks, whereas a new connection would delete the freshly loaded
-	// bucket.
+	// Delete the bucket over the connection on which its ID was just checked. If the engine
+	// restarts meanwhile, that connection breaks, whereas a new connection would delete the freshly
+	// loaded bucket.
 	return none, pinned.DeleteBucket(ctx, c.Bucket)
 }
 

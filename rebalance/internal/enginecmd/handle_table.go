@@ -22,8 +22,8 @@ type HandleTable[T any] struct {
 	Limit   int
 	Discard func(T)
 
-	// expiring runs the goroutines that discard unused entries. If Discard panics in one of them, the
-	// next call of Put panics in turn.
+	// expiring runs the goroutines that discard unused entries. If Discard panics in one of them,
+	// the next call of Put panics in turn.
 	expiring task.Group
 
 	mu      sync.Mutex

@@ -104,8 +104,8 @@ type Admit struct {
 	// nothing is checked.
 	Own []uint16 `json:"own"`
 	// Load identifies the incarnation of the bucket (one load of it from disk) that was admitting
-	// clients before they were shut out. The command fails if the bucket has been loaded again since.
-	// If Load is empty, any incarnation will do.
+	// clients before they were shut out. The command fails if the bucket has been loaded again
+	// since. If Load is empty, any incarnation will do.
 	Load string `json:"load,omitempty"`
 	// UUIDs holds the expected UUIDs for some of the vbuckets in Own. A mismatch reveals a crash
 	// even if the agent or the engine has no incarnation ID.
@@ -146,8 +146,8 @@ type Erase struct {
 	// Deleted gives the reason for the erasure: it is true if the bucket was deleted from the
 	// cluster, and false if it was flushed.
 	//
-	// After a flush, the copies are created again, empty and in their old states. But an active copy
-	// only stays active if its vbucket is in Actives. Otherwise it becomes dead.
+	// After a flush, the copies are created again, empty and in their old states. But an active
+	// copy only stays active if its vbucket is in Actives. Otherwise it becomes dead.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`

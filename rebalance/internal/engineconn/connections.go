@@ -17,9 +17,9 @@ type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
-	// The field shut counts how often any of these connections has disabled a bucket's traffic. Each
-	// connection caches the fact that its node admits clients, and an increment invalidates all of
-	// those caches: see [admission].
+	// The field shut counts how often any of these connections has disabled a bucket's traffic.
+	// Each connection caches the fact that its node admits clients, and an increment invalidates
+	// all of those caches: see [admission].
 	shut atomic.Int64
 	// The field loaded remembers the seqnos that the active copies of a restarted engine had in
 	// their files. The seqnos are read and stored here before a collections manifest is sent,

@@ -31,8 +31,8 @@ type Options struct {
 	// EndReplications ends the replications into a node. They would fill its emptied copies again,
 	// from nodes that still have the old documents.
 	EndReplications func(ctx context.Context, bucket, node string) error
-	// Emptied is called after a flush has emptied the copies of a node that wasn't admitting clients
-	// at the time, for example because its engine had just restarted.
+	// Emptied is called after a flush has emptied the copies of a node that wasn't admitting
+	// clients at the time, for example because its engine had just restarted.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	// Losing is called before an erasure causes a possible loss, and must store that loss.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
@@ -343,10 +343,10 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// If the active has missed the flush and kept serving clients, it may have accepted writes
-			// after the flush was reported as done. Erasing the active deletes those writes, so that is a
-			// possible loss. So is erasing one of its replicas: if the active never returns, the replicas
-			// are the only place where those writes could have survived.
+			// If the active has missed the flush and kept serving clients, it may have accepted
+			// writes after the flush was reported as done. Erasing the active deletes those writes,
+			// so that is a possible loss. So is erasing one of its replicas: if the active never
+			// returns, the replicas are the only place where those writes could have survived.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

@@ -28,7 +28,8 @@ type Failovers struct {
 	Health   *health.Monitor
 	Repairer *repair.Repairer
 	Events   *actors.Bus[cluster.Event]
-	// Automatic gets a copy of the event that is published on Events when an automatic failover ends.
+	// Automatic gets a copy of the event that is published on Events when an automatic failover
+	// ends.
 	Automatic *actors.Bus[cluster.FailoverEnded]
 }
 

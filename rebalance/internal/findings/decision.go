@@ -41,8 +41,8 @@ type Finding struct {
 	// [Copy].Variant has this number. It is 0 if that is unknown.
 	//
 	// It is set when an operator chooses a copy. It is also set when a comparison shows that the
-	// copies only differ in their expiries, and that one copy has the latest ones. It is reset when a
-	// comparison finds a new difference.
+	// copies only differ in their expiries, and that one copy has the latest ones. It is reset when
+	// a comparison finds a new difference.
 	Right int `json:"right,omitempty"`
 	// Kind says how the copies differed in the latest comparison that found a difference.
 	Kind cluster.DifferenceKind `json:"kind,omitempty"`
@@ -63,23 +63,25 @@ type Finding struct {
 	// wasn't in doubt at the last update, or had no such document.
 	//
 	// Each [Records.Update] copies the time from the active's [Copy].Expires. It is kept in a field
-	// of its own so that the next update can still report the loss, even if the active has changed or
-	// the finding has ended meanwhile.
+	// of its own so that the next update can still report the loss, even if the active has changed
+	// or the finding has ended meanwhile.
 	Due int64 `json:"due,omitempty"`
 	// Reported is the latest value of Due for which a loss has been reported, so that no loss is
 	// reported twice. It never decreases.
 	Reported int64 `json:"reported,omitempty"`
-	// Recheck means that a copy has joined the chain while the finding was open, and that the
-	// copies in the chain haven't all been compared since. It stays set when the finding ends, and
-	// only a comparison of all those copies clears it. The field was added in release 1.2.
+	// Recheck means that the vbucket needs another comparison, because a copy has joined its chain
+	// while copies were known to differ or to be unreadable. Only a comparison of all copies in the
+	// chain clears the field, even if the differences are resolved before that. The field was added
+	// in release 1.2.
 	Recheck bool `json:"recheck,omitempty"`
 }
 
 // Copy is what is known about one copy.
 type Copy struct {
 	// Variant groups the copies: those with the same number are assumed to have the same documents.
-	// Copies get different numbers if they are known to differ. A new copy that hasn't been compared
-	// may also get a number of its own, because it may differ. The number is always positive.
+	// Copies get different numbers if they are known to differ. A new copy that hasn't been
+	// compared may also get a number of its own, because it may differ. The number is always
+	// positive.
 	Variant int `json:"variant"`
 	// Documents is how many documents differed from the copy on [Finding].Base when the two copies
 	// were compared.

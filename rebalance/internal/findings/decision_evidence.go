@@ -90,10 +90,10 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// If the active equals a replica that is known to have the correct documents, the active has them
-	// too. That doesn't follow if hasRival is set, which means that a possibly better copy is outside
-	// the chain. A faulty active may then have spoiled the correct replica and so made the two equal,
-	// in which case only the copy outside the chain is still correct.
+	// If the active equals a replica that is known to have the correct documents, the active has
+	// them too. That doesn't follow if hasRival is set, which means that a possibly better copy is
+	// outside the chain. A faulty active may then have spoiled the correct replica and so made the
+	// two equal, in which case only the copy outside the chain is still correct.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}

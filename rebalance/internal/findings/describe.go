@@ -80,9 +80,9 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
 	// For the vbuckets in which no copy is known to be correct, the operator has to choose a node.
-	// The advice has one keep-copy command for all of them, and the node in that command must have a
-	// copy of each. So if these vbuckets aren't all on the same nodes, refer to the detailed advice
-	// instead.
+	// The advice has one keep-copy command for all of them, and the node in that command must have
+	// a copy of each. So if these vbuckets aren't all on the same nodes, refer to the detailed
+	// advice instead.
 	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
 	undecided := byKeep[""]
 	for _, vb := range undecided {

@@ -38,16 +38,16 @@ const (
 type Answer struct {
 	ID string `json:"id"`
 	// Final means that the leader has finished with the request, and the engine may stop. The
-	// exception is a request of the kind [Permission] whose answer has a Problem: that is a refusal.
-	// Answers that aren't final only show that a leader is working on the request.
+	// exception is a request of the kind [Permission] whose answer has a Problem: that is a
+	// refusal. Answers that aren't final only show that a leader is working on the request.
 	Final bool `json:"final,omitempty"`
 	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
 	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
-	// Kind repeats the kind of the request. It is empty if the leader or the agent is older than 1.1.
-	// Such a release knows no kinds, and assumes that the engine stops whatever the answer is.
+	// Kind repeats the kind of the request. It is empty if the leader or the agent is older than
+	// 1.1. Such a release knows no kinds, and assumes that the engine stops whatever the answer is.
 	Kind Kind `json:"kind,omitempty"`
 }
 

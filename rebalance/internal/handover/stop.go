@@ -32,8 +32,8 @@ type Stop struct {
 	// BySystemd means that systemd has begun to stop the engine. The leader then gives the node
 	// time to restart before failing it over, even if nothing could be handed over.
 	BySystemd bool `json:"certain,omitempty"`
-	// Kind was added in release 1.1. Older agents don't pass it on, and older leaders ignore it. With
-	// such a release, every stop is treated as [Certain]: the leader assumes that the engine stops
-	// whatever the answer is.
+	// Kind was added in release 1.1. Older agents don't pass it on, and older leaders ignore it.
+	// With such a release, every stop is treated as [Certain]: the leader assumes that the engine
+	// stops whatever the answer is.
 	Kind Kind `json:"kind,omitempty"`
 }

@@ -27,9 +27,9 @@ const (
 	// answer.
 	releaseTime = time.Second
 	// windDownTime is how long before a stop's deadline the node stops moving its actives to other
-	// nodes. Running moves are then interrupted, and no new ones begin. That leaves time for the last
-	// moves to end, for the node's failover, for clients to fetch the new map, and for the final
-	// answer.
+	// nodes. Running moves are then interrupted, and no new ones begin. That leaves time for the
+	// last moves to end, for the node's failover, for clients to fetch the new map, and for the
+	// final answer.
 	windDownTime = 8 * time.Second
 )
 
@@ -52,8 +52,8 @@ type release struct {
 	// the handover has succeeded, and the engine may stop.
 	problem error
 	turn    turnOutcome
-	// isRepeated means that this request to stop has been answered before, perhaps by another leader.
-	// If the answer has a problem, that problem is then not recorded as an incident again.
+	// isRepeated means that this request to stop has been answered before, perhaps by another
+	// leader. If the answer has a problem, that problem is then not recorded as an incident again.
 	isRepeated bool
 }
 
@@ -109,8 +109,9 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		d.awaitStep(mustAbort)
 	case stopPersisting:
 		// Interrupt the wait for the other nodes' disks if it can no longer lead to a favourable
-		// answer, for example because time is short. The step has a timeout of its own, but that may be
-		// too long: the step may have been begun for an earlier request with a later deadline.
+		// answer, for example because time is short. The step has a timeout of its own, but that
+		// may be too long: the step may have been begun for an earlier request with a later
+		// deadline.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
@@ -170,8 +171,8 @@ func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.
 // wait, or gives it its final answer if no handover is possible.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	refusal := d.handoverRefusal(n)
-	// If handovers are turned off, the node normally gets its answer at once. But if they were turned
-	// off while a handover is moving actives, the node has to wait for those moves to end.
+	// If handovers are turned off, the node normally gets its answer at once. But if they were
+	// turned off while a handover is moving actives, the node has to wait for those moves to end.
 	areHandoversOff := !handsOver(d.Settings) && d.Run != rebalancer.Handover
 	switch {
 	case areHandoversOff, !d.takesPart(n.Name):

@@ -78,9 +78,10 @@ func (f *facts) observeCopies() {
 				case isKnown:
 					unrelated[key] = before || isCompared
 				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
-					// This loss is new to us, and was found before the status was read, so the status shows
-					// whether the node may have the lost writes. A loss that was found later gets no entry
-					// until the next status, because this one may have the map from before the loss.
+					// This loss is new to us, and was found before the status was read, so the
+					// status shows whether the node may have the lost writes. A loss that was found
+					// later gets no entry until the next status, because this one may have the map
+					// from before the loss.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}

@@ -22,15 +22,15 @@ import (
 
 const (
 	// quietTime is how long a node that asks for permission to stop has to wait after the members
-	// have changed. Such a change suggests that machines are being replaced, and the cluster can look
-	// whole between two steps of a replacement. A replacement is normally recorded in the store, but
-	// the shearpin command of release 1.1 doesn't do that.
+	// have changed. Such a change suggests that machines are being replaced, and the cluster can
+	// look whole between two steps of a replacement. A replacement is normally recorded in the
+	// store, but the shearpin command of release 1.1 doesn't do that.
 	quietTime = time.Minute
 	// longestReplacement is how long a replacement of machines is assumed to last. No other machine
-	// should get permission to stop during a replacement. But a replacement restarts the managers, so
-	// a new leader may find itself in the middle of one. So if a manager becomes the leader within
-	// this time of a change of the members, it makes requests for that permission wait for another
-	// [quietTime].
+	// should get permission to stop during a replacement. But a replacement restarts the managers,
+	// so a new leader may find itself in the middle of one. So if a manager becomes the leader
+	// within this time of a change of the members, it makes requests for that permission wait for
+	// another [quietTime].
 	longestReplacement = 10 * time.Minute
 )
 
@@ -52,8 +52,8 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 	why, refusal := d.objection(n, progress), d.handoverRefusal(n)
 	isInBuckets := d.bucketsOf(n.Name) != nil
 	isLate := left <= 0 || (isInBuckets && left <= phase.timeNeeded())
-	// If the node can't hand over, its request is refused at once. The exception is a node that can't
-	// be reached: its agent may only be restarting, so its request may keep waiting.
+	// If the node can't hand over, its request is refused at once. The exception is a node that
+	// can't be reached: its agent may only be restarting, so its request may keep waiting.
 	cannotHandOver := isInBuckets && refusal != nil && n.isReachable()
 	mayKeepWaiting := phase == stopWaiting && left > windDownTime
 	isComplete := !isInBuckets && progress.hasAwaitedDisks
@@ -141,10 +141,11 @@ func (d *decision) otherMembers(n node) (problem error) {
 		if other.Name == n.Name {
 			continue
 		}
-		// Another node's request to stop is normally a reason against stopping n. But if n's stop is
-		// [handover.Advisory], the request only counts if it is [handover.Certain], which means that
-		// the other engine stops whatever the leader answers. Without this exception, if several nodes
-		// made advisory requests at once, those that are waiting would block the one that goes first.
+		// Another node's request to stop is normally a reason against stopping n. But if n's stop
+		// is [handover.Advisory], the request only counts if it is [handover.Certain], which means
+		// that the other engine stops whatever the leader answers. Without this exception, if
+		// several nodes made advisory requests at once, those that are waiting would block the one
+		// that goes first.
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned

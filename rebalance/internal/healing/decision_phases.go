@@ -118,8 +118,8 @@ type stopProgress struct {
 	// doubt is a reason why the cluster can't spare the machine. It has to be remembered here,
 	// because later snapshots can't show it. There are two such reasons:
 	//
-	//   - The node's last writes may not be on the other nodes' disks, because the [persistStep] has
-	//     failed or was skipped.
+	//   - The node's last writes may not be on the other nodes' disks, because the [persistStep]
+	//     has failed or was skipped.
 	//   - Replicas were already missing when the handover began. Once the node has left the chains,
 	//     those empty slots can't be distinguished from the ones that it has left.
 	doubt error

@@ -164,8 +164,8 @@ func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
 		case r.step == nil || !slices.Contains(r.step.order.Returning[doc.Name], r.Node):
 			// The node isn't about to rejoin this bucket.
 		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(waitUntil)):
-			// The node is back, but is still loading its data, which may take hours. So the rebuild of
-			// the replicas doesn't wait for it any longer.
+			// The node is back, but is still loading its data, which may take hours. So the rebuild
+			// of the replicas doesn't wait for it any longer.
 		case r.Running, r.Obstacle == "" && !r.At.After(waitUntil):
 			return fmt.Errorf("%s is back, and %w", r.Node, errReturnIsFaster)
 		}

@@ -78,9 +78,9 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	case n.State != cluster.NodeUp, n.isStopping():
 		err = nil
 	case n.Problem == cluster.NodeNotPersisting && d.State != cluster.FailingOver && len(catalog.InChains(d.Buckets, []string{p.Node})) > 0:
-		// The node isn't writing to its disk, and is still in some buckets. Its latest changes to those
-		// buckets are only in memory, so a restart would lose them. An operator therefore has to move
-		// those buckets' vbuckets away first.
+		// The node isn't writing to its disk, and is still in some buckets. Its latest changes to
+		// those buckets are only in memory, so a restart would lose them. An operator therefore has
+		// to move those buckets' vbuckets away first.
 		r.Manual, err = true, errors.New(n.Reason)
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))

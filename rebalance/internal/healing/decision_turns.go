@@ -22,16 +22,18 @@ import (
 // sections after it have the rules.
 
 const (
-	// ampleTime is the most time that a stopping node reserves for its own handover. If its deadline
-	// is further away, the node may spend the rest of the time waiting for the cluster to recover.
+	// ampleTime is the most time that a stopping node reserves for its own handover. If its
+	// deadline is further away, the node may spend the rest of the time waiting for the cluster to
+	// recover.
 	ampleTime = 2 * time.Minute
 	// slowestBoot is the longest that a stopping node waits for the previously rebooted machine to
-	// come back, counted from that machine's handover. The node only waits while its own deadline is
-	// more than [ampleTime] away.
+	// come back, counted from that machine's handover. The node only waits while its own deadline
+	// is more than [ampleTime] away.
 	slowestBoot = 15 * time.Minute
 	// givenUpExpiry is how long a node's request to stop still counts after it has ended, if the
-	// engine isn't expected to stop, for example because permission was refused. The caller may stop
-	// the engine in spite of that answer, but the engine will then have stopped within this time.
+	// engine isn't expected to stop, for example because permission was refused. The caller may
+	// stop the engine in spite of that answer, but the engine will then have stopped within this
+	// time.
 	givenUpExpiry = 5 * time.Second
 )
 
@@ -116,8 +118,8 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
 		isStillStopping := hasBegun && !other.hasRestarted()
-		// If the store has recently recorded n as stopping too, then n doesn't wait for the other node.
-		// Otherwise each of the two would wait for the other.
+		// If the store has recently recorded n as stopping too, then n doesn't wait for the other
+		// node. Otherwise each of the two would wait for the other.
 		hasBegunFirst := isStillStopping && !n.InRestartWindow
 		isAhead := slices.Contains(d.turns, other.Name) || hasBegunFirst
 		if other.Name != n.Name && isAhead {
@@ -207,7 +209,8 @@ func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 		return errors.New("a rolling restart is unfinished, and a rebalance is running")
 	}
 	// Look for a node that the rolling restart may have taken out of the map. Leave out the nodes
-	// that are to be added back automatically, because those were failed over by the manager itself.
+	// that are to be added back automatically, because those were failed over by the manager
+	// itself.
 	candidates := slices.DeleteFunc(lists.Union(f.names(node.up), f.FailedOver), f.Expects)
 	for _, doc := range docs {
 		if out := lists.Exclude(candidates, doc.Map.Nodes()...); len(out) > 0 && planner.LacksReplicas(doc) {

@@ -79,10 +79,10 @@ func (d *decision) needsFailover(m member) bool {
 		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
 		return d.isReplaced(m) || (isUnfinished && m.isDead())
 	case !m.isNeeded:
-		// The node is unwanted and has no copies in the maps, so it would usually just be removed. But
-		// it can't be removed if it may have writes that the cluster has lost, or if an attempt to
-		// remove it has failed. It is then failed over instead, because the cluster doesn't count as
-		// balanced while an unwanted member is still active.
+		// The node is unwanted and has no copies in the maps, so it would usually just be removed.
+		// But it can't be removed if it may have writes that the cluster has lost, or if an attempt
+		// to remove it has failed. It is then failed over instead, because the cluster doesn't
+		// count as balanced while an unwanted member is still active.
 		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
 	}
 	return m.isDead() || (m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp)))
@@ -135,9 +135,9 @@ func (d *decision) offerMembers() {
 	for _, m := range d.Goal.members {
 		switch {
 		case m.isActive, !m.isWanted && !m.isNeeded:
-			// There is nothing to add back: the member is active already, or it is unwanted and no bucket
-			// depends on it. If an unwanted member still has vbuckets, it is added back below, so that a
-			// rebalance can move them away.
+			// There is nothing to add back: the member is active already, or it is unwanted and no
+			// bucket depends on it. If an unwanted member still has vbuckets, it is added back
+			// below, so that a rebalance can move them away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
 		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
@@ -188,9 +188,9 @@ func (d *decision) offerRebalance() {
 	case len(inTheWay) > 0 && len(present) == 1:
 		d.waitf("no other node can take the data of %s", inTheWay[0])
 	case len(inTheWay) > 0: // a wanted node can only join once the member at its address has left
-		// This rebalance only moves the member's vbuckets away. Removing the member from the cluster is
-		// a later step, because the rebalance may reveal that writes were lost. The member may have
-		// those writes, and must then not be removed.
+		// This rebalance only moves the member's vbuckets away. Removing the member from the
+		// cluster is a later step, because the rebalance may reveal that writes were lost. The
+		// member may have those writes, and must then not be removed.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
@@ -201,9 +201,9 @@ func (d *decision) offerRebalance() {
 		offer(keep, leaving)
 	default:
 		// No rebalance is needed, so the data normally counts as balanced, which allows failed-over
-		// nodes to be removed. The exception is that only one node is wanted, although a bucket should
-		// have replicas. The old copies on the failed-over nodes are then the only fallback, so those
-		// nodes must stay.
+		// nodes to be removed. The exception is that only one node is wanted, although a bucket
+		// should have replicas. The old copies on the failed-over nodes are then the only fallback,
+		// so those nodes must stay.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }

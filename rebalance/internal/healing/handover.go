@@ -106,9 +106,9 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err)
 		// If the store couldn't record that the node is stopping, the next leader might let another
-		// node stop at the same time. So a permission that was about to be granted becomes a refusal.
-		// Other answers stay as they are, because those callers may stop the engine whatever the answer
-		// is.
+		// node stop at the same time. So a permission that was about to be granted becomes a
+		// refusal. Other answers stay as they are, because those callers may stop the engine
+		// whatever the answer is.
 		grantsPermission := r.problem == nil && r.node.asksPermission()
 		if grantsPermission && errors.Is(err, errTurnNotStored) {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)

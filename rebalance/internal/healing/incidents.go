@@ -176,9 +176,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// A handover skips both of the things below. The limit max_nodes doesn't apply to it, so the
-		// incident doesn't mention that limit. And the node is added back automatically even if a
-		// rebalance was removing it, because its copies may be needed.
+		// A handover skips both of the things below. The limit max_nodes doesn't apply to it, so
+		// the incident doesn't mention that limit. And the node is added back automatically even if
+		// a rebalance was removing it, because its copies may be needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -273,20 +273,20 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
 		// This incident is a refused failover that still needs an operator. If its nodes are failed
-		// over all the same, the failover has skipped some buckets, which are waiting for those nodes
-		// to come back. The usual advice for failed-over nodes is a rebalance, but that would be
-		// refused now, so leave these nodes out.
+		// over all the same, the failover has skipped some buckets, which are waiting for those
+		// nodes to come back. The usual advice for failed-over nodes is a rebalance, but that would
+		// be refused now, so leave these nodes out.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// Give advice about the incident's nodes that are failed over now. But a node may have been
-			// back since, or an operator may have taken charge of it, so that its present failover has
-			// nothing to do with this incident. Such a node gets no advice here.
+			// Give advice about the incident's nodes that are failed over now. But a node may have
+			// been back since, or an operator may have taken charge of it, so that its present
+			// failover has nothing to do with this incident. Such a node gets no advice here.
 			//
 			// That is assumed to be so if two things hold. The node isn't going to be added back
-			// automatically. And the incident isn't included in the count of automatic failovers, because
-			// it was a planned handover, or because the count has been reset.
+			// automatically. And the incident isn't included in the count of automatic failovers,
+			// because it was a planned handover, or because the count has been reset.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

@@ -32,8 +32,8 @@ const (
 	//
 	// First, an engine that is warming up or was shut down cleanly is likely to be back soon, so it
 	// isn't failed over before it has been down for this long. This extra time is only given if
-	// automatic add-back is on, because the usual delay before a failover (the setting After) is then
-	// typically short. An engine in a crash loop gets no extra time for its warm-ups.
+	// automatic add-back is on, because the usual delay before a failover (the setting After) is
+	// then typically short. An engine in a crash loop gets no extra time for its warm-ups.
 	//
 	// Second, once the store has recorded that a node is stopping, the node counts as stopping for
 	// this long. That period is called the node's restart window.
@@ -100,9 +100,9 @@ func (m *machine) observe(f *facts) (check []string) {
 	nodes := m.dueNodes()
 	if nodes == nil && !f.hasMajority() {
 		// Most nodes seem to be down, so the failover will be refused, and that refusal has to be
-		// reported. But a node whose agent is silent only counts as down if another node confirms that,
-		// and there may be no such node left. So include the nodes that are merely suspected to be
-		// down.
+		// reported. But a node whose agent is silent only counts as down if another node confirms
+		// that, and there may be no such node left. So include the nodes that are merely suspected
+		// to be down.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -117,9 +117,9 @@ func (m *machine) observe(f *facts) (check []string) {
 		m.checked, m.decision = nil, nil
 		return nil
 	case onlyWaiting && f.whyBusy() != nil && m.decision != nil:
-		// The only nodes to decide about are failed over already, apart from some buckets that couldn't
-		// be failed over safely. The last decision says why not, so keep it. A new decision would only
-		// say that the manager is busy, and would hide that reason.
+		// The only nodes to decide about are failed over already, apart from some buckets that
+		// couldn't be failed over safely. The last decision says why not, so keep it. A new
+		// decision would only say that the manager is busy, and would hide that reason.
 		return nil
 	}
 	if err := cmp.Or(f.refusal(nodes), f.whyBusy()); err != nil {

@@ -25,8 +25,8 @@ import (
 // plan says in which buckets some nodes are failed over now, and which buckets have to wait for
 // those nodes to come back.
 type plan struct {
-	// nodes are the nodes to fail over. A node is left out if none of its buckets can be failed over
-	// safely.
+	// nodes are the nodes to fail over. A node is left out if none of its buckets can be failed
+	// over safely.
 	nodes []string
 	scope failover.Scope
 	// waiting maps each affected bucket that is not in scope to the reason why it has to wait.

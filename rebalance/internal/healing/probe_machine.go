@@ -36,9 +36,9 @@ func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
 			continue
 		}
 		f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name)
-		// The nodes that replicate from this node would notice if its engine were alive, so no probe is
-		// needed if there are at least two of them. One isn't enough, because the fault may be in that
-		// node's own network.
+		// The nodes that replicate from this node would notice if its engine were alive, so no
+		// probe is needed if there are at least two of them. One isn't enough, because the fault
+		// may be in that node's own network.
 		hasEnoughWitnesses := len(f.Nodes[i].Witnesses) > 1
 		if hasEnoughWitnesses || f.Buckets == nil {
 			continue

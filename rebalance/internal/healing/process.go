@@ -35,8 +35,8 @@ type process struct {
 	probes  probes
 	memory  *memory
 	// survey has the facts that are slow to gather, and that are needed to decide whether a machine
-	// may stop. They are gathered in the background, and this is the latest result. isSurveying means
-	// that the next one is being gathered.
+	// may stop. They are gathered in the background, and this is the latest result. isSurveying
+	// means that the next one is being gathered.
 	survey      survey
 	isSurveying bool
 	// operatorRun is the ID of the last rebalance that an operator has started. The field replaced

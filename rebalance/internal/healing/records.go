@@ -34,8 +34,9 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
 	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
-		// An operator has stopped a rebuild that [Service.Reconcile] had started. Such a rebuild isn't
-		// stored in h.Rebuild. Record that it was cancelled, so that Reconcile doesn't start it again.
+		// An operator has stopped a rebuild that [Service.Reconcile] had started. Such a rebuild
+		// isn't stored in h.Rebuild. Record that it was cancelled, so that Reconcile doesn't start
+		// it again.
 		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
 		// There is nothing to record: this step is no rebuild, or its rebuild has been cancelled or

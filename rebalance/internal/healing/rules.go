@@ -36,26 +36,27 @@ type facts struct {
 	Away []node
 	// Out are the failed-over members without a pending return.
 	Out []node
-	// Marked are the members that are about to be stopped: their agents report a request to stop. The
-	// package calls such a request a mark.
+	// Marked are the members that are about to be stopped: their agents report a request to stop.
+	// The package calls such a request a mark.
 	//
-	// Each of these members also has an entry in Nodes, Away or Out, which normally shows the request
-	// too. The exception is a node that has asked for permission to stop, and is still waiting for
-	// its turn. Its request is only visible in this list, so that it doesn't affect other decisions.
+	// Each of these members also has an entry in Nodes, Away or Out, which normally shows the
+	// request too. The exception is a node that has asked for permission to stop, and is still
+	// waiting for its turn. Its request is only visible in this list, so that it doesn't affect
+	// other decisions.
 	Marked []node
 	// Survey has the slow-to-gather facts that are needed to judge whether the cluster can spare a
 	// node that is about to stop. It is only set while a request to stop is waiting for that
 	// judgement, and it may be older than the other fields.
 	Survey survey
-	// HasNewMembers means that the number of the cluster's members, or of etcd's voting members, has
-	// changed since these facts were last gathered. It is only set while a node is asking for
+	// HasNewMembers means that the number of the cluster's members, or of etcd's voting members,
+	// has changed since these facts were last gathered. It is only set while a node is asking for
 	// permission to stop.
 	HasNewMembers bool
 	// FailedOver names all failed-over members.
 	FailedOver []string
-	// Unfinished names the nodes whose automatic failover is incomplete. It has begun in some bucket,
-	// but the node is still in some of that bucket's chains. The failover of these nodes is tried
-	// again.
+	// Unfinished names the nodes whose automatic failover is incomplete. It has begun in some
+	// bucket, but the node is still in some of that bucket's chains. The failover of these nodes is
+	// tried again.
 	Unfinished []string
 	// Buckets has the stored documents of all buckets, or nil if no decision needs them. They are
 	// always read for a call of [Service.Reconcile], and while a node has asked to stop. Otherwise
@@ -68,8 +69,9 @@ type facts struct {
 	// KnowsDamage means that the fields Conflicts, Losses, Diverged, InSync and Refilling have been
 	// filled in. If it is false, those fields are empty whatever the state of the cluster is.
 	//
-	// They are filled in when a failover begins. If automatic add-back is on, they are also filled in
-	// while a node is due to be added back, is due to get its actives back, or has asked to stop.
+	// They are filled in when a failover begins. If automatic add-back is on, they are also filled
+	// in while a node is due to be added back, is due to get its actives back, or has asked to
+	// stop.
 	KnowsDamage bool
 	// Conflicts names the buckets with vbuckets for which an operator has to choose a copy.
 	Conflicts []string
@@ -97,21 +99,21 @@ type facts struct {
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
-	// Restarting means that a rolling restart of the nodes has begun, and hasn't finished. Replacing
-	// means the same for an operation that replaces the cluster's machines.
+	// Restarting means that a rolling restart of the nodes has begun, and hasn't finished.
+	// Replacing means the same for an operation that replaces the cluster's machines.
 	Restarting, Replacing bool
-	// Held is set if the manager refuses to change some bucket, for example because the store may be
-	// out of date. It names the first such bucket, and gives the reason.
+	// Held is set if the manager refuses to change some bucket, for example because the store may
+	// be out of date. It names the first such bucket, and gives the reason.
 	Held error
 	// State is the orchestrator's state, and Run the kind of the running rebalance, if any.
 	State cluster.State
 	Run   rebalancer.Kind
-	// Retry is set while a failed rebalance is waiting to be retried. It says which kind of rebalance
-	// that is.
+	// Retry is set while a failed rebalance is waiting to be retried. It says which kind of
+	// rebalance that is.
 	Retry rebalancer.Kind
 	// Unsettled means that these facts may be about to change: the safety of a failover is being
-	// checked, or changes to the field Healing are still being written to the store. While it is set,
-	// the manager starts no step on its own.
+	// checked, or changes to the field Healing are still being written to the store. While it is
+	// set, the manager starts no step on its own.
 	Unsettled bool
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.

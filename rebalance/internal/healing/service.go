@@ -69,9 +69,9 @@ type Service struct {
 	// changing is locked while the settings are being changed.
 	changing sync.Mutex
 	// The package's process publishes its results in these two fields, for the service's methods to
-	// read. The field decision says whether the process last decided to fail nodes over, and if not,
-	// why. The field latest is its last choice of any other step, such as a rebuild, together with
-	// the facts behind that choice.
+	// read. The field decision says whether the process last decided to fail nodes over, and if
+	// not, why. The field latest is its last choice of any other step, such as a rebuild, together
+	// with the facts behind that choice.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	latest   atomic.Pointer[decision]
 }

@@ -140,8 +140,8 @@ func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 // operation can change the cluster.
 func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	name := next.nodes[0]
-	// Let the node load its buckets first. That may take long, and no other operation can run during
-	// the call of Exclusively below.
+	// Let the node load its buckets first. That may take long, and no other operation can run
+	// during the call of Exclusively below.
 	for _, doc := range next.basis.leftBuckets(next) {
 		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
 			return &bucketError{warmUpError{err}, doc.Name}

@@ -17,13 +17,13 @@ type Ephemeral struct {
 	LowWatermark, HighWatermark int
 	// Unevictable is the memory that a bucket which deletes documents to make room would still use
 	// after it has evicted all that it can. Engines never evict from replicas. They evict from the
-	// active copies until these fit into their share of the low watermark, which is in proportion to
-	// their number.
+	// active copies until these fit into their share of the low watermark, which is in proportion
+	// to their number.
 	Unevictable uint64
-	// Pinned is the estimated memory that can't be freed by eviction because of durable writes. After
-	// a durable write has completed, the engine keeps its prepare for as long as it would keep a
-	// tombstone, and doesn't evict the document during that time. Agents before release 0.9 don't
-	// report it.
+	// Pinned is the estimated memory that can't be freed by eviction because of durable writes.
+	// After a durable write has completed, the engine keeps its prepare for as long as it would
+	// keep a tombstone, and doesn't evict the document during that time. Agents before release 0.9
+	// don't report it.
 	Pinned uint64 `json:",omitempty"`
 }
 

@@ -42,9 +42,9 @@ type backlog struct {
 	copies map[uint16]workercmd.Copy
 	load   string
 	polled time.Time
-	// marks shows how long each copy's changes have been waiting for the disk. Each [mark] is a seqno
-	// that the copy had reached at some time, and hasn't persisted yet. The lists are keyed by
-	// vbucket, oldest first. A copy that has everything on disk has no entry.
+	// marks shows how long each copy's changes have been waiting for the disk. Each [mark] is a
+	// seqno that the copy had reached at some time, and hasn't persisted yet. The lists are keyed
+	// by vbucket, oldest first. A copy that has everything on disk has no entry.
 	marks map[uint16][]mark
 	// advanced is the time of the latest poll that found a higher persisted seqno in any copy.
 	advanced time.Time

@@ -19,8 +19,8 @@ const (
 	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging
 	// disk reports no errors.
 	diskHangTimeout = 10 * time.Second
-	// trafficTimeout is how long a bucket may have its traffic disabled before that is reported as a
-	// problem. Shorter periods are normal: the manager itself disables traffic for a moment in a
+	// trafficTimeout is how long a bucket may have its traffic disabled before that is reported as
+	// a problem. Shorter periods are normal: the manager itself disables traffic for a moment in a
 	// flush or a failover, and a restarted engine has to wait for the janitor to enable it.
 	trafficTimeout = 15 * time.Second
 )

@@ -242,8 +242,9 @@ func adviceForMissingCopies(
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
 		// Only advise completing the node's failover if that loses no data, which the function safe
-		// checks. But that function assumes that every other node still has all its data, even if it is
-		// down. A restarting node may have lost some, so give no such advice during a restart.
+		// checks. But that function assumes that every other node still has all its data, even if
+		// it is down. A restarting node may have lost some, so give no such advice during a
+		// restart.
 		case !restarting && safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}

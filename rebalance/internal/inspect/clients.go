@@ -36,14 +36,14 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 	problems := slices.Clone(in.ClientCheck().Problems)
 	for _, doc := range docs {
 		if in.Guard.Problem(nodes.Change, doc.Name, "") != nil {
-			// The manager refuses to change this bucket, and the status already reports that. Skip the
-			// bucket, because its stored map may be wrong.
+			// The manager refuses to change this bucket, and the status already reports that. Skip
+			// the bucket, because its stored map may be wrong.
 			continue
 		}
 		for _, node := range doc.Servers {
-			// Only report disabled traffic if the node has no other problem. With a problem such as a
-			// full disk, the manager itself may be keeping clients out. That problem is then the real
-			// cause, and the status gives separate advice for it.
+			// Only report disabled traffic if the node has no other problem. With a problem such as
+			// a full disk, the manager itself may be keeping clients out. That problem is then the
+			// real cause, and the status gives separate advice for it.
 			n := in.Health.Node(node)
 			if n.Problem == "" && n.RefusesTraffic(doc.Name) && summarise(doc).Nodes[node].Active > 0 {
 				text := fmt.Sprintf("%s: its engine refuses all writes to bucket %q, because traffic is disabled there", node, doc.Name)

@@ -69,8 +69,8 @@ type Parts struct {
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
 	// AgentAnswers helps to detect mixed-up addresses. Given the names of two nodes, it reports
-	// whether the first node's agent answers at the address that is configured for the second node's
-	// agent.
+	// whether the first node's agent answers at the address that is configured for the second
+	// node's agent.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
 	// Differences lists the engines whose settings for a bucket differ from those in the store.

@@ -102,9 +102,9 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// The janitor has left this vbucket unrepaired. That needs an operator's decision, with two
-			// exceptions. If the janitor was waiting for nodes, those are up or failed over by now. And
-			// if the vbucket is lost, the map already shows that.
+			// The janitor has left this vbucket unrepaired. That needs an operator's decision, with
+			// two exceptions. If the janitor was waiting for nodes, those are up or failed over by
+			// now. And if the vbucket is lost, the map already shows that.
 			kind := cluster.KindOfHold(why)
 			held = held || (kind != cluster.HeldWaiting && kind != cluster.HeldLost)
 			waited = waited || kind == cluster.HeldWaiting
@@ -118,10 +118,11 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
-			// This function reports whether it is safe to advise failing the node over. If the janitor's
-			// last run had to wait for nodes that are back by now, the manager's knowledge of what a
-			// failover would lose is outdated, and the failover may be refused. So don't advise it if the
-			// node can be added back instead, which works during that time too.
+			// This function reports whether it is safe to advise failing the node over. If the
+			// janitor's last run had to wait for nodes that are back by now, the manager's
+			// knowledge of what a failover would lose is outdated, and the failover may be refused.
+			// So don't advise it if the node can be added back instead, which works during that
+			// time too.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false

@@ -130,9 +130,9 @@ type poll struct {
 	// restarts says, for each node that has answered, whether and how its engine has restarted
 	// since the previous poll.
 	restarts map[string]restart
-	// suspect means that a crash may have wiped out everything that clients wrote: an engine may have
-	// crashed after clients could write to the bucket. So even if all copies are empty now, the
-	// tracker can't assume that there was nothing to lose.
+	// suspect means that a crash may have wiped out everything that clients wrote: an engine may
+	// have crashed after clients could write to the bucket. So even if all copies are empty now,
+	// the tracker can't assume that there was nothing to lose.
 	suspect bool
 }
 
@@ -254,8 +254,8 @@ func (t *Tracker) track(p *poll) bool {
 		served = served && p.serves(vb, chain.Active())
 		if t.recordLost && p.serves(vb, chain.Active()) {
 			// The stored record was unreadable, so every copy was given a gap as a precaution. This
-			// active doesn't need one, because it serves clients. A manager only lets clients onto a node
-			// after it has dealt with any loss there.
+			// active doesn't need one, because it serves clients. A manager only lets clients onto
+			// a node after it has dealt with any loss there.
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -305,15 +305,16 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The copy may have lost writes in a restart. If the answers of the other copies could still
-		// show that it hasn't, the gap is marked as undecided. That requires the restart to be the only
-		// reason to suspect a loss, because those answers can't disprove any other reason.
+		// The copy may have lost writes in a restart. If the answers of the other copies could
+		// still show that it hasn't, the gap is marked as undecided. That requires the restart to
+		// be the only reason to suspect a loss, because those answers can't disprove any other
+		// reason.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):
 		// The copy was suspected of having lost writes in a restart, but the other copies have now
-		// shown that it hasn't. If it is the active, it is in sync again. A replica keeps a gap until
-		// it has shown that it has caught up.
+		// shown that it hasn't. If it is the active, it is in sync again. A replica keeps a gap
+		// until it has shown that it has caught up.
 		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
 	case !behind && (lagging || (c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c))):
 		return Gap{Since: since}, true

@@ -193,9 +193,9 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
-		// Neither the replica nor its active has answered, so don't count the replica as lagging yet.
-		// When it answers again, it may bring proof that it kept up. If the active serves clients again
-		// before that, the check at the top of this function applies instead.
+		// Neither the replica nor its active has answered, so don't count the replica as lagging
+		// yet. When it answers again, it may bring proof that it kept up. If the active serves
+		// clients again before that, the check at the top of this function applies instead.
 		return false
 	case lastState == mcbp.VBucketDead:
 		return false // a dead copy took no writes that the replica could have missed
@@ -205,8 +205,9 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 		// takeover transfers every change, so the copy lacks nothing.
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
-		// The active has restarted, but is still in sync, so it has lost nothing. The replica either
-		// has all the active's changes, or hasn't answered, so there is no sign that it lags.
+		// The active has restarted, but is still in sync, so it has lost nothing. The replica
+		// either has all the active's changes, or hasn't answered, so there is no sign that it
+		// lags.
 		return false
 	}
 	lost, judged := t.lostAt(p.At, c)
@@ -222,9 +223,9 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	}
 	replica, until := latest.copies[c.VB], t.inSyncUntil(c.Node)
 	if until.Equal(t.node(c.Node).storedUntil) {
-		// This time was loaded from the store, so it was read from the previous manager's clock. That
-		// clock may have been ahead of ours, so the time doesn't prove how recently the replica was up
-		// to date.
+		// This time was loaded from the store, so it was read from the previous manager's clock.
+		// That clock may have been ahead of ours, so the time doesn't prove how recently the
+		// replica was up to date.
 		until = time.Time{}
 	}
 	if replica.Lag > 0 {

@@ -153,10 +153,10 @@ func (t *Tracker) Decided(
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	// If the chain changes, mark each replica that is behind the new active as not in sync, until it
-	// has caught up. This is for the case that a manager of an older release takes over. Such a
-	// manager doesn't know that copies which have left the chain may have confirmed writes that this
-	// replica lacks, but it does understand a gap.
+	// If the chain changes, mark each replica that is behind the new active as not in sync, until
+	// it has caught up. This is for the case that a manager of an older release takes over. Such a
+	// manager doesn't know that copies which have left the chain may have confirmed writes that
+	// this replica lacks, but it does understand a gap.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -195,8 +195,8 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
 		// The inherited writes are only aborted at the moment when the active's topology loses its
-		// majority. This topology has no majority to lose. Nor can a client's durable write be pending
-		// under it, so the engine has no reason to abort anything.
+		// majority. This topology has no majority to lose. Nor can a client's durable write be
+		// pending under it, so the engine has no reason to abort anything.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}

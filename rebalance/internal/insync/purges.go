@@ -28,8 +28,9 @@ import (
 type purge struct {
 	// seqno is the highest purge seqno that has been recorded for a source of the vbucket's copies.
 	seqno uint64
-	// The field known means that the field seqno is reliable: none of the vbucket's copies was built
-	// from a copy with a higher purge seqno. If it is false, the real purge seqno may be higher.
+	// The field known means that the field seqno is reliable: none of the vbucket's copies was
+	// built from a copy with a higher purge seqno. If it is false, the real purge seqno may be
+	// higher.
 	known bool
 }
 

@@ -24,8 +24,8 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Noted is the time of the last poll whose results were stored.
 	Noted time.Time `json:"noted"`
-	// Epoch and VotersEpoch are both written with the value of [facts].epoch, but only VotersEpoch is
-	// read back. Epoch is for releases before 0.6, which know no other key for it.
+	// Epoch and VotersEpoch are both written with the value of [facts].epoch, but only VotersEpoch
+	// is read back. Epoch is for releases before 0.6, which know no other key for it.
 	//
 	// The duplicate reveals whether such a release has rewritten the record, and so has dropped
 	// Departed. It drops VotersEpoch too, so the epoch is then read as 0. That makes

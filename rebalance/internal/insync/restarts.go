@@ -23,8 +23,8 @@ type incarnation struct {
 	// loaded the bucket.
 	//
 	// Invariant: Admitted is set in the store before the engine is told so. If it is false, the
-	// engine has therefore accepted no writes, apart from the deletes and touches that it serves even
-	// while traffic is disabled.
+	// engine has therefore accepted no writes, apart from the deletes and touches that it serves
+	// even while traffic is disabled.
 	Admitted bool `json:"admitted,omitempty"`
 	// Emptied means that a flush of the bucket has emptied the node's copies while the node refused
 	// clients. Empty copies that take no writes have nothing to lose in a restart. So the next poll
@@ -32,7 +32,8 @@ type incarnation struct {
 	Emptied bool `json:"emptied,omitempty"`
 	// Refused is the ID of the node's last incarnation that has refused the command to let clients
 	// in: see refused.go. The value is carried over to later incarnations, until one of them lets
-	// clients in. So it only refers to the current incarnation if it is set and equals the field ID.
+	// clients in. So it only refers to the current incarnation if it is set and equals the field
+	// ID.
 	Refused string `json:"refused,omitempty"`
 }
 
@@ -58,9 +59,9 @@ type branchSummary struct {
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
-	// Started is the value of the field Written at the engine's last start, just after it had loaded
-	// its files. If Written has that value again at the next start, those same files may have been
-	// put back, for example from a disk snapshot: see unchanged.go.
+	// Started is the value of the field Written at the engine's last start, just after it had
+	// loaded its files. If Written has that value again at the next start, those same files may
+	// have been put back, for example from a disk snapshot: see unchanged.go.
 	Started uint64 `json:"started,omitempty"`
 	// Sample is the newest branch of one of the node's copies. A restarted node is asked whether it
 	// still has that branch: see [Tracker.Suspects].
@@ -155,22 +156,22 @@ const (
 	none restart = iota
 	// clean means a restart after a clean stop.
 	clean
-	// The value unchanged means that the stop looks clean, but that the engine has exactly the seqnos
-	// and failover logs that it had at its previous start. Either nobody has written to it since, or
-	// its files were restored from a copy made at that time. The code in unchanged.go finds out
-	// which.
+	// The value unchanged means that the stop looks clean, but that the engine has exactly the
+	// seqnos and failover logs that it had at its previous start. Either nobody has written to it
+	// since, or its files were restored from a copy made at that time. The code in unchanged.go
+	// finds out which.
 	unchanged
 	// The value unproved means that the node has no less data than before, but that nothing shows
-	// whether its stop was clean. A crash is recognised by the new entry that it adds to the failover
-	// log of each active, and this node has no active.
+	// whether its stop was clean. A crash is recognised by the new entry that it adds to the
+	// failover log of each active, and this node has no active.
 	unproved
-	// killed means that the restart is treated as a crash. Either no other value applies, so the stop
-	// may not have been clean, or the engine was given older files.
+	// killed means that the restart is treated as a crash. Either no other value applies, so the
+	// stop may not have been clean, or the engine was given older files.
 	killed
 	// stillRefusing is for an engine that gives its incarnations no ID, so that a restart can't be
 	// detected, and that has refused clients since the last poll. It may have been killed again in
-	// that time. But its actives have acknowledged no writes meanwhile, so only the replicas on that
-	// node may have lost changes.
+	// that time. But its actives have acknowledged no writes meanwhile, so only the replicas on
+	// that node may have lost changes.
 	stillRefusing
 )
 
@@ -204,8 +205,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	case was.Addr != "" && summary.Addr != was.Addr:
 		found = killed
 	case noLess && t.HasRefused(name):
-		// Before this restart, the engine had refused the command to let clients in. So it had no data
-		// beyond its files, and even a crash could lose nothing.
+		// Before this restart, the engine had refused the command to let clients in. So it had no
+		// data beyond its files, and even a crash could lose nothing.
 		found = clean
 	case noLess && (swapped || (summary.Branches != 0 && summary.Branches == was.Branches)) && !t.hasOlderFiles(name, answer):
 		found = clean
@@ -292,8 +293,8 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
 		// The node hasn't served clients since its previous start, and the janitor may have set its
-		// actives to dead in that time. That would shrink the sum of the actives' seqnos without any
-		// loss, so only compare the sum over all copies.
+		// actives to dead in that time. That would shrink the sum of the actives' seqnos without
+		// any loss, so only compare the sum over all copies.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -322,10 +323,10 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
-		// A node that lacks a failover log entry that it used to have must have other files now. The
-		// exception is an engine that had refused to let clients in, because it couldn't write to its
-		// disk. Its newest entry never reached the files, so that entry is missing after a restart even
-		// if the files are the same.
+		// A node that lacks a failover log entry that it used to have must have other files now.
+		// The exception is an engine that had refused to let clients in, because it couldn't write
+		// to its disk. Its newest entry never reached the files, so that entry is missing after a
+		// restart even if the files are the same.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -390,10 +391,10 @@ type disk struct {
 	// unsaved has, by vbucket, the seqno that the node must persist to have all changes up to this
 	// poll on disk. Later polls check for these seqnos: see [persistGoal].
 	unsaved map[uint16]uint64
-	// late means that this poll doesn't prove that the node has any more changes on disk, so its time
-	// in [facts].savedUntil must not advance. Either the node hasn't persisted the seqnos of its
-	// [persistGoal] yet, or it has a replica whose active serves no clients, and which may therefore
-	// have missed changes.
+	// late means that this poll doesn't prove that the node has any more changes on disk, so its
+	// time in [facts].savedUntil must not advance. Either the node hasn't persisted the seqnos of
+	// its [persistGoal] yet, or it has a replica whose active serves no clients, and which may
+	// therefore have missed changes.
 	late bool
 	// reopens is for the copies that have caught up at this poll, but only in memory. A crash would
 	// make them lack changes again. For each such copy, it has the time since which changes were
@@ -405,14 +406,14 @@ type disk struct {
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	vbCopy := p.copy(c.VB, c.Node)
 	// The persisted seqno may be in the middle of a DCP snapshot, in which case the copy on disk is
-	// only complete up to the start of that snapshot. This is ignored, so the time from which a crash
-	// may have lost changes can be up to one snapshot too late.
+	// only complete up to the start of that snapshot. This is ignored, so the time from which a
+	// crash may have lost changes can be up to one snapshot too late.
 	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
-	// If a replica's active serves no clients, the replica may never have received the active's last
-	// changes. It may then lack changes on disk even if it has persisted all that it has.
+	// If a replica's active serves no clients, the replica may never have received the active's
+	// last changes. It may then lack changes on disk even if it has persisted all that it has.
 	orphaned := c.Node != c.active && !p.serves(c.VB, c.active)
 	if !p.hasAnswered(c.Node) || (saved >= wanted && !orphaned) {
 		return

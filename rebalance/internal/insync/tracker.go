@@ -57,8 +57,8 @@ type facts struct {
 	// active's topology. The active may still count their confirmations towards the majority for a
 	// durable write. The list may also contain the placeholder [unknownVoters].
 	//
-	// Invariant: a node is added here before the map drops it. It is only removed when a [proof] or a
-	// move has completed. Clones of the tracker share the slices, so these are never changed in
+	// Invariant: a node is added here before the map drops it. It is only removed when a [proof] or
+	// a move has completed. Clones of the tracker share the slices, so these are never changed in
 	// place.
 	departed map[uint16][]string
 	// inherited has an entry for each vbucket whose active may have durable writes that it received
@@ -80,13 +80,13 @@ type facts struct {
 	// traces has a summary of each node's copies, as they were at the node's last answer. After a
 	// restart, it shows whether the stop was clean.
 	traces map[string]branchSummary
-	// savedUntil has a time for each node. Every change that was acknowledged before that time is on
-	// disk in those of the node's copies that are in sync, so a crash can only lose later changes.
-	// The zero time means that nothing is known.
+	// savedUntil has a time for each node. Every change that was acknowledged before that time is
+	// on disk in those of the node's copies that are in sync, so a crash can only lose later
+	// changes. The zero time means that nothing is known.
 	//
 	// The time normally advances with each poll. It moves back if the node's files turn out to have
-	// been replaced with older ones. It also moves back if a lagging copy has caught up, but doesn't
-	// have the older changes on disk yet.
+	// been replaced with older ones. It also moves back if a lagging copy has caught up, but
+	// doesn't have the older changes on disk yet.
 	savedUntil map[string]time.Time
 	// silent is true for the nodes that neither answered the last poll nor were heard by other
 	// nodes. It tells the next manager which nodes this one has seen go down.
@@ -100,9 +100,9 @@ type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals has, for each replica that is not in sync, the seqno that it must reach by the next poll
-	// to count as caught up. Each poll sets that seqno to the active's high seqno, provided that the
-	// active serves clients.
+	// goals has, for each replica that is not in sync, the seqno that it must reach by the next
+	// poll to count as caught up. Each poll sets that seqno to the active's high seqno, provided
+	// that the active serves clients.
 	goals map[Key]uint64
 	// proofs has the unfinished proofs that copies are out of a vbucket's topology. It is always
 	// safe to discard one, because the copies then simply remain voters.
@@ -112,9 +112,9 @@ type evidence struct {
 	// is unknown. The name refers to the change of managers, not to the handover of a node's
 	// actives.
 	handover time.Time
-	// recordLost means that the stored record was unreadable, so that [Load] has marked every copy as
-	// not in sync. The first call of [Tracker.Observe] clears this flag, and marks the actives that
-	// serve clients as in sync again.
+	// recordLost means that the stored record was unreadable, so that [Load] has marked every copy
+	// as not in sync. The first call of [Tracker.Observe] clears this flag, and marks the actives
+	// that serve clients as in sync again.
 	recordLost bool
 	// watched is what the last periodic poll has shown. [Tracker.Watch] sets it.
 	watched watched
@@ -140,27 +140,27 @@ type node struct {
 	// interrupted.go.
 	interruption interruption
 	// The field unanswered is the time of the first poll that the node has missed since its last
-	// answer. It is zero while the node answers. Only the polls that are passed to [Tracker.Observe]
-	// count.
+	// answer. It is zero while the node answers. Only the polls that are passed to
+	// [Tracker.Observe] count.
 	//
-	// The field serving is the latest time at which the node may have served clients, or zero if this
-	// manager knows of no such time. If the node is lost, the replicas of its actives only count as
-	// in sync if they kept up until that time.
+	// The field serving is the latest time at which the node may have served clients, or zero if
+	// this manager knows of no such time. If the node is lost, the replicas of its actives only
+	// count as in sync if they kept up until that time.
 	unanswered, serving time.Time
 	// goneAtHandover means that the node was already down when this manager took over: the stored
 	// record says that the previous manager saw the node go down.
 	goneAtHandover bool
 	// storedUntil is the node's time in [facts].savedUntil as it was loaded from the store. As long
-	// as savedUntil still has this value, that time was read from the previous manager's clock, which
-	// may differ from ours.
+	// as savedUntil still has this value, that time was read from the previous manager's clock,
+	// which may differ from ours.
 	storedUntil time.Time
-	// snapshots holds the state of the node's copies at the latest polls at which it served clients,
-	// oldest first. A replica of one of the node's actives lags if it takes too long to reach the
-	// seqnos recorded here: see lag.go. Clones of the tracker share the slice, so it is never changed
-	// in place.
+	// snapshots holds the state of the node's copies at the latest polls at which it served
+	// clients, oldest first. A replica of one of the node's actives lags if it takes too long to
+	// reach the seqnos recorded here: see lag.go. Clones of the tracker share the slice, so it is
+	// never changed in place.
 	snapshots []snapshot
-	// persisting has the seqnos that the node had yet to persist at an earlier poll. Once they are on
-	// disk, the node's time in [facts].savedUntil advances to the time of that poll.
+	// persisting has the seqnos that the node had yet to persist at an earlier poll. Once they are
+	// on disk, the node's time in [facts].savedUntil advances to the time of that poll.
 	persisting persistGoal
 	// confirmed is only set while the node's engine doesn't answer. It has, by vbucket, the highest
 	// seqno up to which the node's replica may have confirmed durable writes. The node's agent

@@ -77,10 +77,10 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
-		// A stream into the restarted copy shows that the copy is in use. A stream out of it only shows
-		// that if the consumer's agent runs release 0.6, which is recognised by an answer without an
-		// incarnation ID. A newer agent may simply not have noticed yet that its stream from before the
-		// restart is gone.
+		// A stream into the restarted copy shows that the copy is in use. A stream out of it only
+		// shows that if the consumer's agent runs release 0.6, which is recognised by an answer
+		// without an incarnation ID. A newer agent may simply not have noticed yet that its stream
+		// from before the restart is gone.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}

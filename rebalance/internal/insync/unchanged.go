@@ -94,12 +94,12 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
 		// The node may have crashed, which normally means that the copy may have lost writes. But
-		// suppose that the copy has been waiting, ever since an earlier restart, to be compared with
-		// the other copies. It has then taken no writes, and so had none to lose.
+		// suppose that the copy has been waiting, ever since an earlier restart, to be compared
+		// with the other copies. It has then taken no writes, and so had none to lose.
 		//
-		// That doesn't hold if an operator has promoted the copy, because a promotion doesn't wait for
-		// the comparison. A promotion leaves a chain with only one member, so such a chain gets no
-		// exception.
+		// That doesn't hold if an operator has promoted the copy, because a promotion doesn't wait
+		// for the comparison. A promotion leaves a chain with only one member, so such a chain gets
+		// no exception.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1

@@ -204,16 +204,16 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 // The proof has two stages. First the active must report a topology without those copies. Then the
 // remaining voters must reach the seqno that the active had in that report.
 type proof struct {
-	// excludes is the unresponsive replica that is being taken out of the active's topology. It is ""
-	// if the proof only concerns copies that have left the chain. Until the proof is complete, the
-	// replica is still assumed to count towards durable writes.
+	// excludes is the unresponsive replica that is being taken out of the active's topology. It is
+	// "" if the proof only concerns copies that have left the chain. Until the proof is complete,
+	// the replica is still assumed to count towards durable writes.
 	excludes string
 	// sent is when the active accepted a topology without the replica in the field excludes. Polls
 	// from before that time are ignored.
 	sent time.Time
-	// The field active is the node whose active copy has reported a topology without the copies that
-	// are being removed. It is "" until there is such a report. If another node becomes active, the
-	// proof starts again from that node's report.
+	// The field active is the node whose active copy has reported a topology without the copies
+	// that are being removed. It is "" until there is such a report. If another node becomes
+	// active, the proof starts again from that node's report.
 	active string
 	// seqno is the high seqno that the active had when it reported the topology without the copies
 	// that are being removed. Those copies can't have confirmed any later write.
@@ -369,9 +369,9 @@ func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers 
 		if gap.Excluded {
 			continue
 		} else if !known || gap.Forgot {
-			// This replica can't be excluded, because it is unknown which writes it has confirmed. Either
-			// its agent hasn't reported that, or the replica may have restarted, and confirmed more
-			// before the restart than its agent knows.
+			// This replica can't be excluded, because it is unknown which writes it has confirmed.
+			// Either its agent hasn't reported that, or the replica may have restarted, and
+			// confirmed more before the restart than its agent knows.
 			return
 		}
 		needed = max(needed, seqno)

@@ -25,8 +25,8 @@ type watched struct {
 	// streamless has the replicas that had no stream, although their active served clients. Such a
 	// replica only gets a gap if the next poll finds no stream either.
 	streamless map[Key]bool
-	// actives has the state of each copy that was the active according to the map. It leaves out the
-	// copies whose nodes didn't answer.
+	// actives has the state of each copy that was the active according to the map. It leaves out
+	// the copies whose nodes didn't answer.
 	actives map[Key]watchedActive
 	// The field uneventful is the last poll that was evaluated in full, or nil if that poll changed
 	// anything. While later polls have the same answers, [Tracker.Watch] skips the check of each
@@ -49,8 +49,8 @@ type watchedActive struct {
 	stuck bool
 	// unheard names a node whose link from the active seems to hang during a move: the node has
 	// received nothing from the active for longer than [maxLag]. Only the nodes of the move's new
-	// chain are checked, and only while that chain is in the active's topology. The field is empty if
-	// there is no such node.
+	// chain are checked, and only while that chain is in the active's topology. The field is empty
+	// if there is no such node.
 	unheard string
 }
 
@@ -143,14 +143,14 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node):
-		// Keep the gap, even if the replica has caught up. Without it, the tracker would assume that
-		// the replica counts towards durable writes, but the active's topology doesn't name it. The
-		// janitor has to put it back into the topology first.
+		// Keep the gap, even if the replica has caught up. Without it, the tracker would assume
+		// that the replica counts towards durable writes, but the active's topology doesn't name
+		// it. The janitor has to put it back into the topology first.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// If the replica has only caught up in memory, a crash would lose the changes that it has just
-		// received. So move the node's time in savedUntil back to when the replica began to lack
-		// changes.
+		// If the replica has only caught up in memory, a crash would lose the changes that it has
+		// just received. So move the node's time in savedUntil back to when the replica began to
+		// lack changes.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
@@ -301,8 +301,8 @@ func (t *Tracker) isActiveDown(key Key) bool {
 	case latest.copies == nil:
 		return false
 	case state == mcbp.VBucketDead:
-		// In every takeover, the old active is dead for a moment before the map changes. So only count
-		// the active as down if the previous poll found it dead too.
+		// In every takeover, the old active is dead for a moment before the map changes. So only
+		// count the active as down if the previous poll found it dead too.
 		return len(snapshots) > 1 && snapshots[len(snapshots)-2].copies[key.VB].State == mcbp.VBucketDead
 	default:
 		return state != mcbp.VBucketActive && named && watched.state == state

@@ -128,8 +128,8 @@ const (
 	ReasonReturned = "node returned"
 	ReasonPeriodic = "periodic"
 	ReasonFailover = "failover"
-	// ReasonResume is for the janitor run of a manager that starts during a maintenance window. Such
-	// a run only resumes replication, and repairs nothing else.
+	// ReasonResume is for the janitor run of a manager that starts during a maintenance window.
+	// Such a run only resumes replication, and repairs nothing else.
 	ReasonResume = "maintenance"
 	// ReasonOutdated is for a node that returns during a maintenance window or a rebalance, and may
 	// still serve vbuckets that were failed over or deleted while it was away. The run only stops
@@ -148,8 +148,8 @@ type Request struct {
 	// Discard lists the nodes whose copies may be deleted even if they have changes that the active
 	// lacks, provided that no chain needs those copies. The changes are saved first.
 	//
-	// MustSave says what happens if saving isn't set up for such a node. If MustSave is set, the copy
-	// is kept and the run fails. Otherwise the copy is deleted without being saved.
+	// MustSave says what happens if saving isn't set up for such a node. If MustSave is set, the
+	// copy is kept and the run fails. Otherwise the copy is deleted without being saved.
 	Discard  []string
 	MustSave bool
 	// Unattended means that nobody is waiting for the report, so streams over a hung link can be
@@ -277,8 +277,8 @@ func (p *process) next(c *actors.Context) {
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
 	// Check the identity of each member's engine, except on failed-over nodes whose engines have
-	// stopped. The agents of those nodes back off before they try the engine again. Waiting for them
-	// would delay this run, and with it the rebuild of each bucket's replicas.
+	// stopped. The agents of those nodes back off before they try the engine again. Waiting for
+	// them would delay this run, and with it the rebuild of each bucket's replicas.
 	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
 	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
@@ -323,18 +323,18 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
 	if request.Reason == ReasonFailover && request.Unattended {
-		// The rebuild of replicas after a failover can't start until this run has ended. To save time,
-		// first check whether there is anything to repair. The exception is a bucket with vbuckets that
-		// have no active, because only a full repair reports those as lost.
+		// The rebuild of replicas after a failover can't start until this run has ended. To save
+		// time, first check whether there is anything to repair. The exception is a bucket with
+		// vbuckets that have no active, because only a full repair reports those as lost.
 		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil &&
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded {
-		// The repair would call awaitStart by itself, but only after it has read the bucket's document.
-		// That order lets the initial checks of all buckets share their messages to the nodes. This run
-		// makes no such check, so wait for the bucket's turn now, and let the repair begin with the
-		// latest document.
+		// The repair would call awaitStart by itself, but only after it has read the bucket's
+		// document. That order lets the initial checks of all buckets share their messages to the
+		// nodes. This run makes no such check, so wait for the bucket's turn now, and let the
+		// repair begin with the latest document.
 		awaitStart()
 	}
 	if request.Unattended {

@@ -24,9 +24,9 @@ import (
 // the engine stops.
 
 const (
-	// reloadInterval is the time between two attempts to reload a bucket that refuses clients because
-	// its disk was full. The engine never retries the writes that failed during the warm-up, so
-	// reloading the bucket is the only way to find out whether the disk works again.
+	// reloadInterval is the time between two attempts to reload a bucket that refuses clients
+	// because its disk was full. The engine never retries the writes that failed during the
+	// warm-up, so reloading the bucket is the only way to find out whether the disk works again.
 	reloadInterval = 30 * time.Second
 	// roomPerVBucket is about how many bytes a warm-up appends to each file.
 	roomPerVBucket = 8 << 10

@@ -59,8 +59,8 @@ func (w repairWorkers) Heard(node string) bool { return !w.parts.Health.Node(nod
 
 func (w repairWorkers) WritesFail(node string) bool {
 	n := w.parts.Health.Node(node)
-	// Neither flag alone shows that writes are failing now. DiskWasFull is about writes, but may stay
-	// set after they work again. DiskFails is up to date, but is also set if only reads fail.
+	// Neither flag alone shows that writes are failing now. DiskWasFull is about writes, but may
+	// stay set after they work again. DiskFails is up to date, but is also set if only reads fail.
 	return n.DiskWasFull && n.DiskFails
 }
 

@@ -40,8 +40,8 @@ func (e bucketExists) Is(target error) bool {
 // standaloneBuckets finds standalone buckets on members, and takes them over.
 type standaloneBuckets struct {
 	*Parts
-	// mu is held while a bucket is being taken over. The field logged has, by bucket, the reason that
-	// was last logged for not taking the bucket over.
+	// mu is held while a bucket is being taken over. The field logged has, by bucket, the reason
+	// that was last logged for not taking the bucket over.
 	mu     sync.Mutex
 	logged map[string]string
 	// separate holds, by name, the buckets that have documents on members but cannot be taken over.

@@ -23,18 +23,19 @@ type past struct {
 	//
 	// Invariant: Raised implies Pending.
 	Raised bool `json:"raised,omitempty"`
-	// Origins lists the maximum TTLs that the collection's creation event may carry in some vbucket,
-	// oldest first. The first is normally the value that the collection was created with. There can
-	// be more, because a vbucket that is flushed or recreated gets a new creation event, with the
-	// value of that moment.
+	// Origins lists the maximum TTLs that the collection's creation event may carry in some
+	// vbucket, oldest first. The first is normally the value that the collection was created with.
+	// There can be more, because a vbucket that is flushed or recreated gets a new creation event,
+	// with the value of that moment.
 	//
-	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The default
-	// collection has no origins, because it has no creation event.
+	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The
+	// default collection has no origins, because it has no creation event.
 	Origins []origin `json:"origins,omitempty"`
-	// Branches serves to detect whether a vbucket was flushed or recreated, and so got a new creation
-	// event for the collection. It is the checksum of the vbuckets' histories that was passed to
-	// [History.After] when the collection's maximum TTL was last changed, or 0 if that was unknown. A
-	// different checksum at the next change means that this may have happened in between.
+	// Branches serves to detect whether a vbucket was flushed or recreated, and so got a new
+	// creation event for the collection. It is the checksum of the vbuckets' histories that was
+	// passed to [History.After] when the collection's maximum TTL was last changed, or 0 if that
+	// was unknown. A different checksum at the next change means that this may have happened in
+	// between.
 	Branches uint32 `json:"branches,omitempty"`
 }
 
@@ -43,9 +44,9 @@ type past struct {
 type origin struct {
 	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
 	Limit int64 `json:"limit"`
-	// Highest says whether the collection may go back to the maximum TTL in the field Limit. It must
-	// not if Highest is above that limit, because new copies would then apply the lower limit to
-	// documents that were written under the higher one.
+	// Highest says whether the collection may go back to the maximum TTL in the field Limit. It
+	// must not if Highest is above that limit, because new copies would then apply the lower limit
+	// to documents that were written under the higher one.
 	//
 	// Highest is the highest maximum TTL that may have applied to the collection under any other
 	// setting since this origin, or 0 if there was no other setting. A setting is only counted once

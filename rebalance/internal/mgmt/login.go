@@ -32,9 +32,9 @@ const (
 type logins struct {
 	source Source
 	checks chan struct{}
-	// These two semaphores limit how many requests may be waiting for their login to be checked. The
-	// field unverifiedChanges is for requests that change collections, which have limits of their
-	// own. The field unverified is for all other requests.
+	// These two semaphores limit how many requests may be waiting for their login to be checked.
+	// The field unverifiedChanges is for requests that change collections, which have limits of
+	// their own. The field unverified is for all other requests.
 	unverified, unverifiedChanges chan struct{}
 	salt                          [16]byte
 	// generation is part of each cache key, so that a change of the users also invalidates the

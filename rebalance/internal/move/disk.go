@@ -28,8 +28,8 @@ type diskWait struct {
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
 	interval time.Duration
-	// received lists the nodes that are known to have received the changes up to the field seqno, at
-	// least in memory.
+	// received lists the nodes that are known to have received the changes up to the field seqno,
+	// at least in memory.
 	received []string
 }
 

@@ -109,10 +109,10 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// The move may have opened these streams already, with a token that names it as their owner.
-		// Only the owner may reopen such a stream if it is lost. So request the streams with a token
-		// that has no owner, which hands them to the node's replication manager. Streams that are
-		// already open stay open.
+		// The move may have opened these streams already, with a token that names it as their
+		// owner. Only the owner may reopen such a stream if it is lost. So request the streams with
+		// a token that has no owner, which hands them to the node's replication manager. Streams
+		// that are already open stay open.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -169,8 +169,9 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost is for streams that have ended before their consumer answered the request to open them. It
-	// maps each such consumer to the cause. The move fails with that cause when the answer arrives.
+	// lost is for streams that have ended before their consumer answered the request to open them.
+	// It maps each such consumer to the cause. The move fails with that cause when the answer
+	// arrives.
 	lost map[string]error
 	// reopen is the set of consumers from which the step "stream" must request the stream twice,
 	// because their stream ended before that step began. To save a round trip, a consumer may open
@@ -182,8 +183,8 @@ type Machine struct {
 
 	// inSet means that the move is part of a [Set].
 	//
-	// mustQueue means that the move has reported [AwaitsDisk]. Many such moves can finish waiting at
-	// once, so each has to wait for [Machine.Proceed] before it puts its new chain into use.
+	// mustQueue means that the move has reported [AwaitsDisk]. Many such moves can finish waiting
+	// at once, so each has to wait for [Machine.Proceed] before it puts its new chain into use.
 	inSet, mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool

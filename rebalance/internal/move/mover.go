@@ -36,8 +36,8 @@ type Mover struct {
 	parked            parking
 
 	paused bool
-	// stopping is the cause that was passed to [Mover.Stop], or nil before that call. Once it is set,
-	// no more moves start.
+	// stopping is the cause that was passed to [Mover.Stop], or nil before that call. Once it is
+	// set, no more moves start.
 	stopping error
 	over     bool
 
@@ -55,16 +55,16 @@ type Mover struct {
 	// backfills may run at a time.
 	//
 	// mostSmall has a second use, whatever the size of the vbuckets. A move that has waited for its
-	// disks only continues while its nodes have fewer than mostSmall moves in their final steps: see
-	// [Mover.proceed].
+	// disks only continues while its nodes have fewer than mostSmall moves in their final steps:
+	// see [Mover.proceed].
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps means that no move creates or deletes a copy.
 	onlySwaps bool
 	// These two fields choose the sizes of the batches of swaps after [Mover.Hurry] was called, and
-	// are nil until then. The field starts is for batches of swaps that have yet to start. The field
-	// switches is for batches of swaps that have finished waiting for their disks, and are ready for
-	// their takeover.
+	// are nil until then. The field starts is for batches of swaps that have yet to start. The
+	// field switches is for batches of swaps that have finished waiting for their disks, and are
+	// ready for their takeover.
 	starts, switches *urgentBatch
 	// The field earlier has the nodes' copies as they were when a handover began, and the field
 	// flushing lists the nodes that have been seen to persist changes. [Mover.ShareWait] sets both.
@@ -490,9 +490,9 @@ func (m *Mover) Carried(bytes uint64, now time.Time) {
 	}
 	m.bytes.recordTraffic(bytes, now)
 	if m.inSet {
-		// The mover estimates the size of the remaining vbuckets from the traffic so far. A [Set] only
-		// moves small vbuckets, so its traffic would distort that estimate. Restart the estimate from
-		// here.
+		// The mover estimates the size of the remaining vbuckets from the traffic so far. A [Set]
+		// only moves small vbuckets, so its traffic would distort that estimate. Restart the
+		// estimate from here.
 		m.bytes.afterSet = m.bytes.carried
 		m.bytes.done = 0
 		m.sizes = sizeSample{carried: m.bytes.carried}

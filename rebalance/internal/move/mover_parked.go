@@ -25,7 +25,8 @@ const (
 
 // parking is the state of the parked moves.
 type parking struct {
-	// These three sets contain the vbuckets of parked moves, and each is a subset of the one before:
+	// These three sets contain the vbuckets of parked moves, and each is a subset of the one
+	// before:
 	//   - The set all has every parked move.
 	//   - The set building has those that create new copies.
 	//   - The set unpersisted has those whose new copies don't have their backfill on disk yet.
@@ -109,8 +110,8 @@ func (m *Mover) Ready(vb uint16) []MoverEffect {
 	}
 	if !m.parked.all[vb] {
 		// Only parked moves have to queue, because parking has exempted them from the limits on
-		// concurrent moves. This move has counted against those limits all along, so it may continue at
-		// once.
+		// concurrent moves. This move has counted against those limits all along, so it may
+		// continue at once.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)

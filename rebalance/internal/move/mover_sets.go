@@ -11,16 +11,16 @@ import (
 // the mover cancels them in the schedule when they end.
 
 const (
-	// These constants limit the size of a [Set]. setMoves applies to the whole set, and the other two
-	// apply to each node. A set must not be too large, for two reasons. A pause of the rebalance has
-	// to wait until the running set has ended. And writes to other vbuckets queue behind the set's
-	// data on the connections.
+	// These constants limit the size of a [Set]. setMoves applies to the whole set, and the other
+	// two apply to each node. A set must not be too large, for two reasons. A pause of the
+	// rebalance has to wait until the running set has ended. And writes to other vbuckets queue
+	// behind the set's data on the connections.
 	setMoves        = 1024
 	setMovesPerNode = 512
 	setBytesPerNode = 8 << 20
-	// slowestSetRate is the lowest limit on traffic, in bytes per second, under which moves are still
-	// combined into a [Set]. A set may only carry one second's worth of data, so under a lower limit
-	// it would have too few moves to save any work.
+	// slowestSetRate is the lowest limit on traffic, in bytes per second, under which moves are
+	// still combined into a [Set]. A set may only carry one second's worth of data, so under a
+	// lower limit it would have too few moves to save any work.
 	slowestSetRate = 16 * smallVBucket
 	// sizesValidFor is how long after its start a mover relies on the sizes in its plans.
 	sizesValidFor = time.Minute

@@ -33,8 +33,8 @@ type Plan struct {
 	Files   []string
 	NoFiles map[string]string
 	// PersistsActive makes the move wait until the old active has its writes on disk too, and not
-	// only the copies that the move builds. Otherwise a move that drops the last replica could leave
-	// durable writes in the memory of a single node.
+	// only the copies that the move builds. Otherwise a move that drops the last replica could
+	// leave durable writes in the memory of a single node.
 	PersistsActive bool
 
 	// items and bytes are the size of the old active, and small says whether the vbucket is small
@@ -43,9 +43,9 @@ type Plan struct {
 	small        bool
 	// urgent means that the move started after [Mover.Hurry] was called.
 	//
-	// The field earlier is the state that the old active had when a handover began. It lets the move
-	// wait only for the writes from before that time: see [Mover.ShareWait]. If it is zero, the move
-	// waits for all writes.
+	// The field earlier is the state that the old active had when a handover began. It lets the
+	// move wait only for the writes from before that time: see [Mover.ShareWait]. If it is zero,
+	// the move waits for all writes.
 	urgent  bool
 	earlier workercmd.Copy
 }

@@ -254,9 +254,9 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 // command queued for a node.
 func (s *Set) sendChanges(name string, n *setNode) {
 	// ApplyStates also lists the streams that are to stay open, including those of vbuckets that
-	// aren't moving. If its token named an owner, that owner would take control of all these streams,
-	// and the node's replication manager would no longer reopen them when they are lost. So the token
-	// has no owner.
+	// aren't moving. If its token named an owner, that owner would take control of all these
+	// streams, and the node's replication manager would no longer reopen them when they are lost.
+	// So the token has no owner.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -266,8 +266,9 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		switch {
 		case isState && n.load != "" && !n.restoring:
 			// A change of state must fail if the engine has restarted meanwhile. A single SetState
-			// notices a restart by itself, but ApplyStates needs the ID that the engine was given when it
-			// loaded the bucket, n.load. So the changes are only combined if there is such an ID.
+			// notices a restart by itself, but ApplyStates needs the ID that the engine was given
+			// when it loaded the bucket, n.load. So the changes are only combined if there is such
+			// an ID.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -382,9 +383,9 @@ func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	case !isWait:
 		s.answer(c, workercmd.Seqnos{High: found.HighSeqno, Persisted: found.Persisted}, nil)
 	case reading.Streams[plan.VB] != plan.From:
-		// The stream is gone, but don't fail the move at once. Usually an event is on its way that ends
-		// the move and says why the stream was lost. The wait has a limit, because an agent that has
-		// restarted sends no such event.
+		// The stream is gone, but don't fail the move at once. Usually an event is on its way that
+		// ends the move and says why the stream was lost. The wait has a limit, because an agent
+		// that has restarted sends no such event.
 		n.streamless[plan.VB] += n.interval
 		if n.streamless[plan.VB] < s.limits.Missing {
 			return false

@@ -13,7 +13,8 @@ const (
 	// smallBesideTakeovers replaces smallBackfills if actives move. Clients wait for each takeover,
 	// and concurrent moves make it slower.
 	smallBesideTakeovers = 8
-	// sampleSize is how many backfills are averaged to decide whether the vbuckets are nearly empty.
+	// sampleSize is how many backfills are averaged to decide whether the vbuckets are nearly
+	// empty.
 	sampleSize = 32
 )
 

@@ -16,9 +16,9 @@ const (
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
 	// These constants size the batches of swaps after [Mover.Hurry] was called, as when a node is
-	// about to stop. Each batch is made so large that it should take urgentBatchTime. The clients of
-	// its vbuckets wait for about half of that time, and an operation that interrupts the moves has
-	// to wait for the end of the batch.
+	// about to stop. Each batch is made so large that it should take urgentBatchTime. The clients
+	// of its vbuckets wait for about half of that time, and an operation that interrupts the moves
+	// has to wait for the end of the batch.
 	//
 	// The first batch has firstUrgentBatch swaps. No batch has more than mostUrgentBatch, because
 	// larger ones save little time, and put more takeovers at risk.
@@ -98,9 +98,9 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// Don't time a batch with fewer than swapBatch swaps. The next batch starts as soon as only a few
-	// swaps are still running, which for so small a batch is almost at once. Its duration would say
-	// nothing about the speed of its swaps.
+	// Don't time a batch with fewer than swapBatch swaps. The next batch starts as soon as only a
+	// few swaps are still running, which for so small a batch is almost at once. Its duration would
+	// say nothing about the speed of its swaps.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}

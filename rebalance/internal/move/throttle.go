@@ -19,8 +19,8 @@ type byteLimit struct {
 	reserved float64
 	at       time.Time
 
-	// carried is the total traffic so far, in bytes. afterSet is the value that carried had when the
-	// last [Set] ended. Only the traffic since then is used to estimate the size of a backfill.
+	// carried is the total traffic so far, in bytes. afterSet is the value that carried had when
+	// the last [Set] ended. Only the traffic since then is used to estimate the size of a backfill.
 	carried, afterSet uint64
 	done, running     int // number of backfills that have ended, and that are running
 }

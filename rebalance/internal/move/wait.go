@@ -18,13 +18,13 @@ type waits struct {
 	// open are the requests without an answer, by ID.
 	open      map[int]request
 	backfills []*backfill
-	// A probe asks a node for its seqnos, to see whether it makes progress. The field probes maps the
-	// ID of each unanswered probe to its node. The field seqnos has each node's last answer.
+	// A probe asks a node for its seqnos, to see whether it makes progress. The field probes maps
+	// the ID of each unanswered probe to its node. The field seqnos has each node's last answer.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
 	// These two fields show whether a step that makes no progress is merely queued behind other
-	// vbuckets: see queue.go. The field produced is the state of all copies on the old active's node
-	// when the step first stalled, and is nil until then. The field queues has each consumer's
+	// vbuckets: see queue.go. The field produced is the state of all copies on the old active's
+	// node when the step first stalled, and is nil until then. The field queues has each consumer's
 	// backlog as of that time.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
@@ -177,8 +177,9 @@ func (b *backfill) hasCount() bool {
 }
 
 // observe handles an answer of the producer, and reports whether it differs from the previous one.
-// The number of items left only counts together with a suitable status. It is also 0 while the
-// producer is still counting them, which must not be mistaken for the end of the backfill.
+// The answer's number of remaining items is only meaningful if its status is "backfilling" or
+// "in-memory". While the producer is still counting the items, it reports 0, which must not be
+// mistaken for the end of the backfill.
 func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool, failure *Failure) {
 	progressed = !b.asked || answer != b.last
 	b.asked, b.last = true, answer

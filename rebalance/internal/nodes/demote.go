@@ -61,9 +61,9 @@ func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucke
 	if err != nil {
 		return err
 	}
-	// Only let the node's agent set the copies to dead if the node is in none of the bucket's chains.
-	// The agent would also end all replications into the node. If the node's failover has left it in
-	// some chains, it still needs those replications.
+	// Only let the node's agent set the copies to dead if the node is in none of the bucket's
+	// chains. The agent would also end all replications into the node. If the node's failover has
+	// left it in some chains, it still needs those replications.
 	if _, remote := d.members.AgentOf(node); remote && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteByAgent(ctx, timeout, doc, node, lost)
 	}
@@ -209,8 +209,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		// Skip the nodes that this bucket still depends on, usually because their failover has skipped
-		// the bucket. The janitor and the moves take care of their copies.
+		// Skip the nodes that this bucket still depends on, usually because their failover has
+		// skipped the bucket. The janitor and the moves take care of their copies.
 		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()

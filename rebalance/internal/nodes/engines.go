@@ -45,12 +45,12 @@ const identityKey = "identity"
 type knownIdentity struct {
 	cluster.ClusterIdentity
 	// An adoption takes over the members' engines, and gives them a new cluster UUID. Former lists
-	// the cluster UUIDs that the engines had before, and FormerNodes lists the members at the time of
-	// the adoption.
+	// the cluster UUIDs that the engines had before, and FormerNodes lists the members at the time
+	// of the adoption.
 	//
-	// A member that did not answer during the adoption still has its old cluster UUID, so a UUID from
-	// Former is accepted on the nodes in FormerNodes. On any other node, such a UUID means that the
-	// old cluster is still in use.
+	// A member that did not answer during the adoption still has its old cluster UUID, so a UUID
+	// from Former is accepted on the nodes in FormerNodes. On any other node, such a UUID means
+	// that the old cluster is still in use.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -76,8 +76,8 @@ type Engines struct {
 	mu   sync.Mutex
 	seen map[string]SeenEngine
 	// The map leaving is used during an adoption, for remote agents that still belong to another
-	// cluster. Its key is the name of the agent's node. Its value is the UUID of the cluster that the
-	// agent is allowed to leave in order to join ours. An entry is kept until the adoption is
+	// cluster. Its key is the name of the agent's node. Its value is the UUID of the cluster that
+	// the agent is allowed to leave in order to join ours. An entry is kept until the adoption is
 	// complete.
 	leaving map[string]string
 }

@@ -45,8 +45,8 @@ var (
 	Survey = Purpose{engine: unlessForeign, up: true}
 	// Adopt reads the state of nodes that may still belong to another cluster.
 	Adopt = Purpose{}
-	// Publish is the purpose of the commands that send maps and other configurations to nodes. It has
-	// no checks, because the publisher makes its own before it sends anything: see
+	// Publish is the purpose of the commands that send maps and other configurations to nodes. It
+	// has no checks, because the publisher makes its own before it sends anything: see
 	// [Guard.ForPublisher].
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
@@ -90,8 +90,8 @@ var (
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
-	// publishElse is the purpose of the publisher's work on a node other than sending a bucket's map,
-	// such as reading the node's collections manifest.
+	// publishElse is the purpose of the publisher's work on a node other than sending a bucket's
+	// map, such as reading the node's collections manifest.
 	publishElse = Purpose{engine: unlessForeign, twoNames: true}
 )
 
@@ -149,8 +149,8 @@ type nodeFacts struct {
 // the check has found a reason not to use the node, err is that reason. Otherwise err is nil.
 type fact struct {
 	err error
-	// asked means that the result is final: the node has already been queried for it, or there is no
-	// need to query it.
+	// asked means that the result is final: the node has already been queried for it, or there is
+	// no need to query it.
 	asked bool
 }
 

@@ -19,15 +19,15 @@ import (
 func purposeOfChange(command any) Purpose {
 	switch c := command.(type) {
 	// Create loads a bucket on a node. It is allowed during a hold, because an engine only reports
-	// the copies of a loaded bucket, and the copies have to be compared with the store or adopted to
-	// end the hold. But the command must not carry the store's manifest. That manifest may be
+	// the copies of a loaded bucket, and the copies have to be compared with the store or adopted
+	// to end the hold. But the command must not carry the store's manifest. That manifest may be
 	// outdated, and the engine would drop every collection that it lacks.
 	case enginecmd.Create:
 		if !c.HasManifest {
 			return whileHeld
 		}
-	// DeleteEmpty deletes a bucket that was only created to look for copies, if the node turns out to
-	// have none.
+	// DeleteEmpty deletes a bucket that was only created to look for copies, if the node turns out
+	// to have none.
 	case enginecmd.DeleteEmpty:
 		return whileHeld
 
@@ -41,15 +41,15 @@ func purposeOfChange(command any) Purpose {
 		}
 
 	// Prepare only fences out an older operation. Shut only keeps clients out of a node before a
-	// failover, and Admit only undoes a Shut that this manager has sent. Admit has to be allowed too,
-	// or clients would stay shut out until the hold ends.
+	// failover, and Admit only undoes a Shut that this manager has sent. Admit has to be allowed
+	// too, or clients would stay shut out until the hold ends.
 	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
 		return whileHeld
 
-	// A bucket may need these commands before its copies can be compared with the store. For example,
-	// it may need a higher quota to finish its warm-up. So they are allowed even if no node has
-	// confirmed yet that the store is up to date. They are only refused once there is a sign that the
-	// store is outdated.
+	// A bucket may need these commands before its copies can be compared with the store. For
+	// example, it may need a higher quota to finish its warm-up. So they are allowed even if no
+	// node has confirmed yet that the store is up to date. They are only refused once there is a
+	// sign that the store is outdated.
 	case enginecmd.Erase, enginecmd.Unload, enginecmd.SetQuota, enginecmd.SetParam:
 		return Configure
 	}

@@ -58,10 +58,11 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// The disk was full before the engine restarted, and no agent has measured it since. Go on
-			// reporting it as full, but only while the node is failed over. Without a measurement, only a
-			// bucket on the node can show that the disk has room again, and the node only gets buckets
-			// once it has been added back. So the warning has to end at that point.
+			// The disk was full before the engine restarted, and no agent has measured it since. Go
+			// on reporting it as full, but only while the node is failed over. Without a
+			// measurement, only a bucket on the node can show that the disk has room again, and the
+			// node only gets buckets once it has been added back. So the warning has to end at that
+			// point.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured the disk since; "+

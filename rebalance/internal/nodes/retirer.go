@@ -41,7 +41,8 @@ type Retirer struct {
 	limits     *cluster.Limits
 	log        *slog.Logger
 
-	// round is a lock that lets only one call of [Retirer.try] contact agents and engines at a time.
+	// round is a lock that lets only one call of [Retirer.try] contact agents and engines at a
+	// time.
 	round chan struct{}
 
 	mu sync.Mutex
@@ -226,9 +227,9 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed
 	docs, err := r.buckets.List(ctx)
 	for _, doc := range docs {
-		// The node's former address and its current one may lead to the same engine, which must not be
-		// demoted. Pass makes sure that the engine at the current address has been identified, so that
-		// NamesOf below can detect that case.
+		// The node's former address and its current one may lead to the same engine, which must not
+		// be demoted. Pass makes sure that the engine at the current address has been identified,
+		// so that NamesOf below can detect that case.
 		if err := r.guard.Pass(ctx, demote, doc.Name, member.Name); err != nil {
 			return err
 		}

@@ -68,8 +68,8 @@ type bucketStaleness struct {
 	// answered is the set of nodes that have been asked for their map, and have nothing newer than
 	// the store.
 	//
-	// compared means that the store has been confirmed as up to date. Either one of those nodes has a
-	// map, or the nodes' copies have been found to match the store.
+	// compared means that the store has been confirmed as up to date. Either one of those nodes has
+	// a map, or the nodes' copies have been found to match the store.
 	answered map[string]bool
 	compared bool
 	hold     error
@@ -168,7 +168,8 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 			return err
 		}
 	}
-	// Read staleness.hold now, because other goroutines may access staleness once add has stored it.
+	// Read staleness.hold now, because other goroutines may access staleness once add has stored
+	// it.
 	hold := staleness.hold
 	s.add(bucket, staleness)
 	return hold

@@ -38,8 +38,8 @@ type Warmups struct {
 type warmup struct {
 	text string
 	at   time.Time
-	// progress detects when successive readings stop changing. idle is how long they have stayed the
-	// same.
+	// progress detects when successive readings stop changing. idle is how long they have stayed
+	// the same.
 	progress stall.Watch[string]
 	idle     time.Duration
 }

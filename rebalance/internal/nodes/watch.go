@@ -192,9 +192,9 @@ func (w *nodeWatch) run(ctx context.Context) {
 			w.refused(w.bucket, w.node, asked)
 		}
 		if engineconn.WithoutBucket(err) {
-			// The engine doesn't have the bucket. It only counts as having lost the bucket if it had it
-			// earlier, or is one of the bucket's servers. Otherwise it is getting the bucket for the
-			// first time.
+			// The engine doesn't have the bucket. It only counts as having lost the bucket if it
+			// had it earlier, or is one of the bucket's servers. Otherwise it is getting the bucket
+			// for the first time.
 			away, lostBucket = true, lostBucket || last != nil || w.isServer(ctx)
 			err = w.createAgain(ctx)
 			if err == nil {

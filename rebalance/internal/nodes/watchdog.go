@@ -25,8 +25,8 @@ type Watchdog struct {
 }
 
 const (
-	// idleTimeout is how long a leader may be unable to work before it steps down. A leader is unable
-	// to work if its orchestrator doesn't answer, or if it reaches no agent.
+	// idleTimeout is how long a leader may be unable to work before it steps down. A leader is
+	// unable to work if its orchestrator doesn't answer, or if it reaches no agent.
 	idleTimeout = 10 * time.Second
 	// firstContactTimeout replaces idleTimeout for a leader that has never reached an agent, and
 	// knows of no fault of its own. In that case the agents may all be down, so that no standby

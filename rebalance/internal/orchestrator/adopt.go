@@ -26,9 +26,9 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the cluster may have kept running on the nodes listed in the field without,
-	// before those nodes were lost. A manager on one of their machines may then have made changes
-	// that this store doesn't know of.
+	// disaster means that the cluster may have kept running on the nodes listed in the field
+	// without, before those nodes were lost. A manager on one of their machines may then have made
+	// changes that this store doesn't know of.
 	disaster bool
 	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
@@ -264,8 +264,8 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if !known {
 		stored = nodes.StoredConfig{}
 	}
-	// If the engines have a higher maximum TTL than the store, an edit that the store doesn't know of
-	// has raised it. Record the increase, as that edit would have done. Its time is unknown.
+	// If the engines have a higher maximum TTL than the store, an edit that the store doesn't know
+	// of has raised it. Record the increase, as that edit would have done. Its time is unknown.
 	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}

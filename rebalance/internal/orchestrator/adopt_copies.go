@@ -50,10 +50,10 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 		// A failed-over member may still report active copies that the failover has replaced. Leave
 		// those out, except in two cases:
 		//
-		//   - The member is still a server of the bucket. The janitor then compares its copies with the
-		//     others.
-		//   - The adoption follows a disaster. Any of the member's copies may then be the last one of
-		//     its vbucket.
+		//   - The member is still a server of the bucket. The janitor then compares its copies with
+		//     the others.
+		//   - The adoption follows a disaster. Any of the member's copies may then be the last one
+		//     of its vbucket.
 		if member.Membership != cluster.FailedOver || slices.Contains(doc.Servers, node) || a.disaster {
 			return copies[node], nil
 		}

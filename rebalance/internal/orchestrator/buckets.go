@@ -117,10 +117,10 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err := c.Creator.CheckAgents(config); err != nil {
 		return err
 	}
-	// Some nodes already had the bucket, and KeepSettings may have taken over their settings in place
-	// of the requested ones. The other nodes, which are listed in made, have just created the bucket
-	// with the requested settings. Delete it there and create it again, so that all nodes have the
-	// same settings.
+	// Some nodes already had the bucket, and KeepSettings may have taken over their settings in
+	// place of the requested ones. The other nodes, which are listed in made, have just created the
+	// bucket with the requested settings. Delete it there and create it again, so that all nodes
+	// have the same settings.
 	if nodes.EngineConfig(config) != nodes.EngineConfig(asked) && len(made) > 0 {
 		c.Creator.UndoCreate(ctx, made, config.Name)
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {

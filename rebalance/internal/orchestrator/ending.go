@@ -89,8 +89,8 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 		// In two cases, the rebalance doesn't fail although the node remains:
 		//
 		//   - The rebalance only covered some buckets, and the other buckets still use the node.
-		//   - The rebalance is part of a reconciliation, whose next step tries the removal again and
-		//     reports the result.
+		//   - The rebalance is part of a reconciliation, whose next step tries the removal again
+		//     and reports the result.
 		isExpected := len(order.Buckets) > 0 && errors.As(err, new(*cluster.NodeInUseError))
 		if failure == nil && !isExpected && order.Kind != rebalancer.Reconciliation {
 			failure = fmt.Errorf("node %s was not removed: %w", name, err)
@@ -127,10 +127,10 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
-	// The janitor has reserved the old copies on returning nodes, which means that it doesn't delete
-	// them, in case a move can reuse them. End those reservations, unless the rebalance failed
-	// because of diverged copies. In that case the operator will decide about the diverged copies,
-	// and then start the rebalance again.
+	// The janitor has reserved the old copies on returning nodes, which means that it doesn't
+	// delete them, in case a move can reuse them. End those reservations, unless the rebalance
+	// failed because of diverged copies. In that case the operator will decide about the diverged
+	// copies, and then start the rebalance again.
 	if !errors.As(report.Err, new(*cluster.DivergedCopies)) {
 		o.Janitor.EndReservations()
 	}

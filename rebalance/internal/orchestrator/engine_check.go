@@ -91,8 +91,8 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.usedAsMember = found.Listed && !change.gaveID
 	// Normally, an engine that has already served as a member, and has a different ID than this
 	// node's engine, must belong to another node. That doesn't hold for a change that comes from
-	// [Control.FollowNodes]. The node's engine may have restarted at another member's former address,
-	// and the manager may have used it there under that member's name.
+	// [Control.FollowNodes]. The node's engine may have restarted at another member's former
+	// address, and the manager may have used it there under that member's name.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}

@@ -72,8 +72,8 @@ func (f *addressFacts) decide() (addressVerdict, error) {
 	case moved && (f.oldAnswers || f.oldRuns):
 		return another("the node still answers at " + f.from.Addr)
 	case moved && !f.probed && !f.exchanged && f.from.Agent != "" && f.oldID != "":
-		// The old engine hasn't answered, but it may still be running: perhaps only its agent is down,
-		// or is cut off from the manager.
+		// The old engine hasn't answered, but it may still be running: perhaps only its agent is
+		// down, or is cut off from the manager.
 		return probeOldAddress, nil
 	case f.oldAnswers && f.oldID != "" && f.to.Agent == "" && f.to.SystemPort != f.from.SystemPort:
 		return another("a different KV engine answers at " + f.to.SystemAddr())

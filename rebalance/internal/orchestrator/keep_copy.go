@@ -61,8 +61,8 @@ func (c *Control) KeepCopy(
 			continue // the replica can't catch up until the unreadable documents are gone
 		}
 		// The copies that will be replaced must have caught up too. Until they have, the active may
-		// still have pending durable writes from before it became active. It would abort those writes
-		// as soon as deleting a replica leaves it with too few for a majority.
+		// still have pending durable writes from before it became active. It would abort those
+		// writes as soon as deleting a replica leaves it with too few for a majority.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {
 			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, cmp.Or(d.Replica, choice.Node), cluster.ErrNotInSync, d.Text)
 		}

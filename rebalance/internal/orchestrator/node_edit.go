@@ -75,10 +75,10 @@ type addressChange struct {
 	// at the new addresses. gaveID means that the engine at the new address had no ID, and was
 	// given one.
 	sameEngine, sameAgent, gaveID bool
-	// isFollowed means that the change comes from [Control.FollowNodes], which is given the addresses
-	// of all nodes at once. isVacated means that the same call assigns this node's old address to
-	// another node. isDisplaced means that this node only moves to free its address for another node:
-	// its new address is a placeholder that leads nowhere.
+	// isFollowed means that the change comes from [Control.FollowNodes], which is given the
+	// addresses of all nodes at once. isVacated means that the same call assigns this node's old
+	// address to another node. isDisplaced means that this node only moves to free its address for
+	// another node: its new address is a placeholder that leads nowhere.
 	isFollowed, isVacated, isDisplaced bool
 }
 
@@ -257,8 +257,8 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		// Don't try to stop the workers through an agent that isn't connected. They carry on with the
-		// node's new address.
+		// Don't try to stop the workers through an agent that isn't connected. They carry on with
+		// the node's new address.
 		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) {
 			err = errAgentSilent
 			break

@@ -279,8 +279,8 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case endStep:
 		m.step(c, m.report)
 	case commandRecorded:
-		// Storing the command fails with ErrNotFound or ErrConflict if the rebalance has already ended.
-		// That needs no warning.
+		// Storing the command fails with ErrNotFound or ErrConflict if the rebalance has already
+		// ended. That needs no warning.
 		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) && !errors.Is(m.err, store.ErrConflict) {
 			o.log.Warn("order_not_recorded", "rebalance_id", m.call.run, "err", m.err)
 		}
@@ -463,8 +463,8 @@ func (o *orchestrator) publishState() {
 
 // Every request needs a timeout, but the following ones are backstops that should never expire.
 const (
-	// controlBackstop is the timeout of a command to the rebalancer. The slowest command is the abort
-	// of a move, which waits for the move to end, and the move's own timeouts expire sooner.
+	// controlBackstop is the timeout of a command to the rebalancer. The slowest command is the
+	// abort of a move, which waits for the move to end, and the move's own timeouts expire sooner.
 	controlBackstop = time.Hour
 	// janitorBackstop bounds a run of the janitor, whose steps all have shorter timeouts.
 	janitorBackstop = time.Hour

@@ -21,13 +21,13 @@ type orchestratorMachine struct {
 	janitorRunning bool
 	// thisRunFor and nextRunFor are the callers that wait for the janitor's current and next run.
 	thisRunFor, nextRunFor []int
-	// rerun is the reason for the janitor run that is queued, or "" if none is queued. rerunOf lists
-	// the buckets that the queued run has to cover; nil means all.
+	// rerun is the reason for the janitor run that is queued, or "" if none is queued. rerunOf
+	// lists the buckets that the queued run has to cover; nil means all.
 	rerun   string
 	rerunOf []string
-	// outdated means that a janitor run for [janitor.ReasonOutdated] is queued. Such a run only stops
-	// a returning node from serving outdated copies. Unlike all other janitor runs, it doesn't wait
-	// for a rebalance to end.
+	// outdated means that a janitor run for [janitor.ReasonOutdated] is queued. Such a run only
+	// stops a returning node from serving outdated copies. Unlike all other janitor runs, it
+	// doesn't wait for a rebalance to end.
 	outdated bool
 	// retries is how many more times a failed janitor run is retried early, without waiting for the
 	// usual interval, because a restarted engine may still be refusing clients.

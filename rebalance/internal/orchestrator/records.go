@@ -364,8 +364,8 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
 	if i := ended(record.Report.ID); recorded && i >= 0 {
 		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
-			// An earlier manager has already reported this rebalance as interrupted, but was lost before
-			// it could continue it. Continue it now, without a second report.
+			// An earlier manager has already reported this rebalance as interrupted, but was lost
+			// before it could continue it. Continue it now, without a second report.
 			return runningRecord{Report: known[i], Kind: record.Kind, Unfinished: record.Unfinished}, false, nil
 		}
 		// The rebalance ended properly, and only the record was left.
@@ -441,9 +441,9 @@ type unfinishedRebalance struct {
 	Remove   []string `json:"remove,omitempty"`
 	// RebuildOnly is as in [cluster.Request], and Leaving as in [planner.Avoid].
 	//
-	// Releases before 0.8 don't know these two fields. If such a manager continues a rebuild, it runs
-	// an ordinary rebalance over the nodes in Keep instead, which are the same nodes that the rebuild
-	// would have used.
+	// Releases before 0.8 don't know these two fields. If such a manager continues a rebuild, it
+	// runs an ordinary rebalance over the nodes in Keep instead, which are the same nodes that the
+	// rebuild would have used.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
 	// Chosen and RefusesExpiry are as in [rebalancer.Order]. Since 0.9.

@@ -67,8 +67,8 @@ type (
 		After time.Duration
 		Timer int
 	}
-	// startRetry starts the rebalance again. The orchestrator first passes the new rebalance's ID to
-	// retryMachine.recordRetry. It then calls retryMachine.handleStarted if the rebalance has
+	// startRetry starts the rebalance again. The orchestrator first passes the new rebalance's ID
+	// to retryMachine.recordRetry. It then calls retryMachine.handleStarted if the rebalance has
 	// started, or retryMachine.handleRefusal if it could not start.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.

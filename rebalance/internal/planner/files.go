@@ -148,7 +148,8 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
 	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items:
 		// A copy that is built from a file starts with its documents only on disk. For an active,
-		// reading this many of them back into memory would cost more than building the copy over DCP.
+		// reading this many of them back into memory would cost more than building the copy over
+		// DCP.
 		return "the copy will be active, and more than a quarter of the documents are in memory"
 	}
 	return ""

@@ -37,8 +37,8 @@ func (p *Planner) LeastWorkFirst(ctx context.Context, docs []store.BucketDoc, wh
 }
 
 type rebuildWork struct {
-	// kind is RebuildDurable if the rebuild fills a chain that has too few copies for durable writes,
-	// and RebuildAll otherwise.
+	// kind is RebuildDurable if the rebuild fills a chain that has too few copies for durable
+	// writes, and RebuildAll otherwise.
 	kind  Rebuild
 	bytes uint64
 }

@@ -337,9 +337,9 @@ func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 		}
-		// Leave a chain unchanged if its active stays the same, even if a leaving node has one of its
-		// replicas. Reordering the replicas would take a move, and that move would have to wait for the
-		// disks of the leaving nodes.
+		// Leave a chain unchanged if its active stays the same, even if a leaving node has one of
+		// its replicas. Reordering the replicas would take a move, and that move would have to wait
+		// for the disks of the leaving nodes.
 		if old := doc.Map[vb]; chain.Active() == old.Active() {
 			target[vb] = old.Clone()
 		}

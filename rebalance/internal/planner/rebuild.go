@@ -92,8 +92,8 @@ type filler struct {
 	members []cluster.Node
 	avoid   Avoid
 	groups  map[string]string
-	// copies counts the copies on each node. inShort counts, for each node, the slots that remain to
-	// be filled in the chains that the node already belongs to.
+	// copies counts the copies on each node. inShort counts, for each node, the slots that remain
+	// to be filled in the chains that the node already belongs to.
 	copies, inShort map[string]int
 }
 

@@ -72,9 +72,9 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// Compute the pace only from the time up to the last progress. The idle time since then has been
-	// spent on a step that is still running. It doesn't show how long that step takes, only that it
-	// takes at least that long.
+	// Compute the pace only from the time up to the last progress. The idle time since then has
+	// been spent on a step that is still running. It doesn't show how long that step takes, only
+	// that it takes at least that long.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

@@ -41,8 +41,8 @@ type (
 		waited       time.Duration
 	}
 	announceRefused announceSoon
-	// listChanged means that the list of nodes has changed. The announcer then sends the new list to
-	// the members that serve no bucket.
+	// listChanged means that the list of nodes has changed. The announcer then sends the new list
+	// to the members that serve no bucket.
 	listChanged struct{}
 )
 

@@ -47,12 +47,12 @@ type Settings struct {
 	Kind         cluster.BucketKind
 	TombstoneAge cluster.Lifetime
 	// TombstoneEdit is when TombstoneAge was last changed. Backups use it to notice such a change.
-	// They can't go by the current age alone, because under a lower, earlier age, tombstones may have
-	// been purged sooner.
+	// They can't go by the current age alone, because under a lower, earlier age, tombstones may
+	// have been purged sooner.
 	TombstoneEdit time.Time
 	// MinDurability is the durability level that the bucket gives every write. It is published for
-	// package route, which needs to know whether even a write without a durability level may have to
-	// wait for a replica.
+	// package route, which needs to know whether even a write without a durability level may have
+	// to wait for a replica.
 	MinDurability string
 }
 

@@ -19,8 +19,9 @@ type Identity struct {
 	// Engine identifies the engine itself. If it is the same at two addresses, they lead to the
 	// same engine.
 	Engine string `json:"engineUUID,omitempty"`
-	// CapabilitiesVersion is set if Couchbase Server's manager, ns_server, runs the engine. No other
-	// manager publishes it. Unlike ClusterUUID, it is also published by old versions of ns_server.
+	// CapabilitiesVersion is set if Couchbase Server's manager, ns_server, runs the engine. No
+	// other manager publishes it. Unlike ClusterUUID, it is also published by old versions of
+	// ns_server.
 	CapabilitiesVersion [2]int `json:"clusterCapabilitiesVer,omitzero"`
 }
 
@@ -130,8 +131,8 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
 		// The engine already has these nodes in its list, so there is nothing to send. This case
-		// doesn't apply if l has no identity. The caller may have just cleared the identity in l, and
-		// the list then has to be sent to clear it on the engine too.
+		// doesn't apply if l has no identity. The caller may have just cleared the identity in l,
+		// and the list then has to be sent to clear it on the engine too.
 		case l.Engine != "":
 			return nil
 		}

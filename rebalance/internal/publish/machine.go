@@ -265,9 +265,9 @@ const (
 	// to a node. It is about ten times the CPU time per byte, so publishing uses at most a tenth of
 	// a core.
 	delayPerByte = 20 * time.Nanosecond
-	// minBatchDelay is the shortest delay between two maps of a bucket. It applies to small maps, for
-	// which delayPerByte would underestimate the cost: most of that is the fixed cost of a request to
-	// an agent.
+	// minBatchDelay is the shortest delay between two maps of a bucket. It applies to small maps,
+	// for which delayPerByte would underestimate the cost: most of that is the fixed cost of a
+	// request to an agent.
 	minBatchDelay = 10 * time.Millisecond
 	// maxBatchDelay limits how long clients of a very large bucket may have an outdated map.
 	maxBatchDelay = time.Second

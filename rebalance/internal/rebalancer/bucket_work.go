@@ -48,8 +48,8 @@ type bucketWork struct {
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
 	// early is set if [bucketWork.narrowReservation] has chosen the target map before the janitor's
-	// repair. early.target is that target, and early.from is the map that the bucket had at the time.
-	// The target is only used if the bucket still has the same map after the repair.
+	// repair. early.target is that target, and early.from is the map that the bucket had at the
+	// time. The target is only used if the bucket still has the same map after the repair.
 	early struct{ from, target vbmap.Map }
 	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -58,8 +58,8 @@ type bucketWork struct {
 	discarded cluster.Divergence
 	// evicts is as in [cluster.BucketReport].
 	evicts uint64
-	// These fields are set if copies of some vbuckets are known to differ or to be unreadable, which
-	// rules out some moves: see findings.go.
+	// These fields are set if copies of some vbuckets are known to differ or to be unreadable,
+	// which rules out some moves: see findings.go.
 	//
 	//   - inDoubt lists the vbuckets that can't get their planned chains.
 	//   - staying lists the nodes that can't leave the bucket as a result.
@@ -147,9 +147,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Planned(ctx, target)
 	}
-	// The rebalance is refused before anything has moved, so restore the previous target map. If the
-	// new one stayed in the store, the janitor would take the diverged copies in its chains for the
-	// half-built copies of unfinished moves.
+	// The rebalance is refused before anything has moved, so restore the previous target map. If
+	// the new one stayed in the store, the janitor would take the diverged copies in its chains for
+	// the half-built copies of unfinished moves.
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch,
 		func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
@@ -237,9 +237,10 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// No operator has consented to discarding copies, so the reconciliation discards those that it
-		// has chosen itself. It may only delete such a copy after saving its diverged changes, hence
-		// MustSave. With an operator's consent, a copy would be deleted even if nothing could be saved.
+		// No operator has consented to discarding copies, so the reconciliation discards those that
+		// it has chosen itself. It may only delete such a copy after saving its diverged changes,
+		// hence MustSave. With an operator's consent, a copy would be deleted even if nothing could
+		// be saved.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)

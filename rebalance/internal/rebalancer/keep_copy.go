@@ -165,13 +165,15 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 	return target, nil
 }
 
-// prepareChoice runs before each of the first two stages of a [KeepCopy]. Before the first stage,
-// it reads the chosen copies in full, so that unreadable documents are found before anything has
-// changed.
+// prepareChoice checks and records the operator's choice in a [KeepCopy]. That operation runs in
+// stages, and its first stage makes the chosen copies active.
 //
-// It also updates the bucket's findings, which record the copies that differ, to say that the
-// chosen copies are the right ones. It only does so for a chosen copy that is active. A chosen
-// replica becomes active in the first stage, so its finding is updated before the second.
+// Before the first stage, prepareChoice reads the chosen copies in full, so that unreadable
+// documents are found before anything has changed.
+//
+// Before both the first and the second stage, it records in the bucket's findings that the chosen
+// copies are the right ones. It only records that for active copies, so a chosen replica is
+// recorded the second time.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil

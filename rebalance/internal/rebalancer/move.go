@@ -214,10 +214,10 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// The old active's purge seqno has to be stored before the move commits its new chain to the
-		// map. Clients are waiting for that commit, so save time by reading the seqno now, during the
-		// takeover. That is not too early: the new copies are complete by now, and a takeover never
-		// rolls one back.
+		// The old active's purge seqno has to be stored before the move commits its new chain to
+		// the map. Clients are waiting for that commit, so save time by reading the seqno now,
+		// during the takeover. That is not too early: the new copies are complete by now, and a
+		// takeover never rolls one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}

@@ -41,9 +41,9 @@ type Mover struct {
 
 	machine *move.Mover
 	planned int
-	// moves maps each vbucket to the process that runs its move, and vbs is the reverse mapping. One
-	// process can run many small moves together, as a [move.Set]. The field set is that process, if
-	// one is running.
+	// moves maps each vbucket to the process that runs its move, and vbs is the reverse mapping.
+	// One process can run many small moves together, as a [move.Set]. The field set is that
+	// process, if one is running.
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
@@ -208,8 +208,8 @@ func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 			m.fail(c, v.cause)
 		}
 	case dcp.StreamEnded:
-		// If a [move.Set] is running, send the event to its process, even if the vbucket isn't being
-		// moved: a set has to know about every stream that a node loses.
+		// If a [move.Set] is running, send the event to its process, even if the vbucket isn't
+		// being moved: a set has to know about every stream that a node loses.
 		if pid := cmp.Or(m.set, m.moves[e.VB]); pid != nil && e.Bucket == m.bucket {
 			c.Send(pid, toMove{e.VB, moveStreamEnded{e}})
 		}

@@ -111,8 +111,8 @@ type Order struct {
 	Avoid   planner.Avoid
 	// Returning and Leaving are for a [Return], and list nodes by bucket.
 	//
-	// Returning has the nodes that get their vbuckets back. No other node joins the bucket. If these
-	// nodes have diverged copies, those are saved and then deleted.
+	// Returning has the nodes that get their vbuckets back. No other node joins the bucket. If
+	// these nodes have diverged copies, those are saved and then deleted.
 	//
 	// Leaving has the nodes that an operator had already begun to empty. The Return moves their
 	// copies away.
@@ -122,8 +122,8 @@ type Order struct {
 	// Failbacks are the replicas that a [Failback] or a [Handover] makes active.
 	Failbacks []catalog.Failback
 	// Chosen and AllowsLoss are for a [KeepCopy], which works on a single bucket. Chosen says which
-	// copies to keep. AllowsLoss means that the operator accepts the loss of documents: see the field
-	// AllowLoss of [cluster.CopyChoice].
+	// copies to keep. AllowsLoss means that the operator accepts the loss of documents: see the
+	// field AllowLoss of [cluster.CopyChoice].
 	Chosen     Chosen
 	AllowsLoss bool
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.

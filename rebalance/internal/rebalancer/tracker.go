@@ -48,13 +48,13 @@ type Tracker struct {
 
 	machine *progress.Machine
 	// carriedBefore is the value of the router's traffic counter when this rebalance began, which
-	// covers the moves of earlier rebalances. fileBytes counts the bytes that engines have copied as
-	// files. The router's counter omits those, because they pass through no replication.
+	// covers the moves of earlier rebalances. fileBytes counts the bytes that engines have copied
+	// as files. The router's counter omits those, because they pass through no replication.
 	carriedBefore, fileBytes uint64
 	// inMoves means that vbuckets are being moved.
 	inMoves bool
-	// shown is when the progress was last published. due means that a timer is running to publish it
-	// again.
+	// shown is when the progress was last published. due means that a timer is running to publish
+	// it again.
 	shown time.Time
 	due   bool
 	// asked is when the nodes were last asked for seqnos; asking means that they have

@@ -19,16 +19,16 @@ import (
 type bucket struct {
 	// The field wanted means that the bucket should run at the agent.
 	//
-	// startRequested means that [Agents.Start] has been called, and that [peer.reconcile] has yet to
-	// act on that call. Commands for the bucket wait meanwhile, even if the bucket was started
+	// startRequested means that [Agents.Start] has been called, and that [peer.reconcile] has yet
+	// to act on that call. Commands for the bucket wait meanwhile, even if the bucket was started
 	// earlier, because the agent may have stopped it by itself since then.
 	wanted, startRequested bool
 	// instance is the agent process in which the bucket runs, or empty while the bucket is being
 	// started. err is why the bucket could not be started.
 	instance string
 	err      error
-	// lock is held while a request to start or stop the bucket is under way. Only one such request is
-	// sent at a time, because concurrent HTTP requests could reach the agent in the wrong order.
+	// lock is held while a request to start or stop the bucket is under way. Only one such request
+	// is sent at a time, because concurrent HTTP requests could reach the agent in the wrong order.
 	lock chan struct{}
 }
 
@@ -161,8 +161,8 @@ type workerProxy struct {
 	// The field starting means that the bucket is being started. The field again means that another
 	// start was requested meanwhile.
 	starting, again bool
-	// pipelined maps a vbucket to a [pipelinedCommand]: the vbucket's next command, which was sent in
-	// advance as part of the request for the previous command.
+	// pipelined maps a vbucket to a [pipelinedCommand]: the vbucket's next command, which was sent
+	// in advance as part of the request for the previous command.
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]

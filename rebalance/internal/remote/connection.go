@@ -303,8 +303,8 @@ type report struct {
 	traffic uint64
 	// The field counted is the last value of the current agent process's traffic counter that has
 	// been accounted for. Only an increase beyond that value is added to the field traffic. At the
-	// first contact with the agent, it is set to the counter's value, so that the traffic of earlier
-	// managers isn't added.
+	// first contact with the agent, it is set to the counter's value, so that the traffic of
+	// earlier managers isn't added.
 	counted uint64
 }
 

@@ -255,9 +255,9 @@ func (es *eventStream) reportCrashes(reason error) {
 	for link := range up {
 		known[link.Bucket] = true
 	}
-	// This manager has seen no events for replications that started before its first session with the
-	// agent. So if it knows of no replication in a bucket, assume one from each node whose engine has
-	// sent something to this node.
+	// This manager has seen no events for replications that started before its first session with
+	// the agent. So if it knows of no replication in a bucket, assume one from each node whose
+	// engine has sent something to this node.
 	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
 			es.peer.heardFrom(func(producer string, _ time.Time) {

@@ -30,9 +30,9 @@ type Options struct {
 	// TLS returns the TLS configuration for a new connection. If the field is nil, connections use
 	// HTTP/2 without TLS, which is only allowed on loopback addresses.
 	TLS func() (*tls.Config, error)
-	// Name returns the name by which a node's agent knows its own node. Usually that is the argument
-	// itself. But while the manager is trying out a node's new settings, it refers to the node by a
-	// temporary name, which the agent doesn't know.
+	// Name returns the name by which a node's agent knows its own node. Usually that is the
+	// argument itself. But while the manager is trying out a node's new settings, it refers to the
+	// node by a temporary name, which the agent doesn't know.
 	Name func(node string) string
 	// Former returns the UUIDs of clusters that the node was taken over from; see [wire.Hello].
 	Former func(node string) []string

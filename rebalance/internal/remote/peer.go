@@ -70,8 +70,8 @@ type peer struct {
 	reportedInstance string
 	session          *session // nil if there is none
 	// expires is the time by which the agent will certainly have ended the session, unless the
-	// session is renewed. The field released is set by [Agents.Release]. Until that time, no session
-	// may be opened or renewed, so that the current one expires.
+	// session is renewed. The field released is set by [Agents.Release]. Until that time, no
+	// session may be opened or renewed, so that the current one expires.
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
@@ -83,8 +83,8 @@ func (p *peer) nextID() string { return p.series + "/" + strconv.FormatUint(p.la
 // session is a session with an agent.
 type session struct {
 	wire.Welcome
-	// cluster is the UUID that the cluster had when the session was opened. If the cluster gets a new
-	// UUID, the session is ended, and a new one is opened.
+	// cluster is the UUID that the cluster had when the session was opened. If the cluster gets a
+	// new UUID, the session is ended, and a new one is opened.
 	cluster string
 	// clock is only used by the connection.
 	clock agentClock
@@ -165,15 +165,15 @@ type request struct {
 	// queue behind them.
 	short bool
 	// The field known holds the previous answer to the same request, so that the agent needn't send
-	// the value again if it is unchanged. [peer.do] replaces it if the answer has changed. It is nil
-	// for requests whose answers aren't kept.
+	// the value again if it is unchanged. [peer.do] replaces it if the answer has changed. It is
+	// nil for requests whose answers aren't kept.
 	known *knownAnswer
 	// steady means that the answer is expected to be the same as the previous one, which is in the
 	// field known. The agent leaves out an unchanged value, so the request may be sent over the
 	// [exchange], like a short one.
 	steady bool
-	// The field next is a follow-up command that is sent in advance with this request. The agent may
-	// start it as soon as this request has succeeded, which saves a round trip.
+	// The field next is a follow-up command that is sent in advance with this request. The agent
+	// may start it as soon as this request has succeeded, which saves a round trip.
 	next *wire.Next
 	// id is the request's ID. It is only set beforehand if the command has already been sent in
 	// advance, as the follow-up of an earlier request. earlyAnswer is then the command's answer, if
@@ -186,8 +186,8 @@ type request struct {
 type knownAnswer struct {
 	digest string
 	value  json.RawMessage
-	// decoded is the decoded form of the field value. It is set before other goroutines can see this
-	// struct, so it needs no lock.
+	// decoded is the decoded form of the field value. It is set before other goroutines can see
+	// this struct, so it needs no lock.
 	decoded any
 }
 

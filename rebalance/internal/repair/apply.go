@@ -39,8 +39,8 @@ type phases struct {
 	// defers makes [phases.setStates] put off the promotions that depend on whether a restarted
 	// node can be admitted. The caller must then call [phases.promoteDeferred]: see deferred.go.
 	defers bool
-	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that take
-	// longer are opened in the background: see [workercmd.OpenStreams].Patience. If it is 0,
+	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that
+	// take longer are opened in the background: see [workercmd.OpenStreams].Patience. If it is 0,
 	// openStreams waits until every stream has opened or failed.
 	streamTimeout time.Duration
 	// closeOnlyIfNeeded makes [phases.closeStreams] skip the nodes that have no stream to close,
@@ -234,8 +234,8 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 		}
 		for _, vb := range into.refused {
 			if p.result.Held[vb] != nil {
-				// Don't allow this rollback in the next round. The decision has left the vbucket unchanged
-				// without comparing its copies, so the rollback might lose data.
+				// Don't allow this rollback in the next round. The decision has left the vbucket
+				// unchanged without comparing its copies, so the rollback might lose data.
 				continue
 			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
@@ -279,10 +279,10 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 // streams lists the streams that [phases.openStreams] opens into one node, and records the outcome.
 // The fields resume and open each map a vbucket to its producer.
 type streams struct {
-	// The field resume has the streams that are refused if they would roll their copy back. The field
-	// open has the streams that were refused for that reason in an earlier round, and may now roll
-	// their copy back. Even so, a rollback only happens if the producer hasn't restarted since before
-	// the copies were compared.
+	// The field resume has the streams that are refused if they would roll their copy back. The
+	// field open has the streams that were refused for that reason in an earlier round, and may now
+	// roll their copy back. Even so, a rollback only happens if the producer hasn't restarted since
+	// before the copies were compared.
 	resume, open map[uint16]string
 	// refused lists the vbuckets whose streams the worker has refused, because they would have
 	// rolled a copy back.
@@ -368,8 +368,8 @@ func (p *phases) admit(ctx context.Context) {
 			case d.Hold != nil, p.mustSkip(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
-				// The decision isn't final, and the next round may still demote this active. So don't let
-				// clients use its node yet.
+				// The decision isn't final, and the next round may still demote this active. So
+				// don't let clients use its node yet.
 				delete(refusing, node)
 			}
 		}
@@ -408,8 +408,8 @@ func (p *phases) awaitedAdmission() bool {
 // admitOn first sets them to dead.
 func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) error {
 	if err := p.silent[node]; err != nil {
-		// The node has failed or restarted since the poll, so the decisions have ignored its copies.
-		// One of them may be a second active of its vbucket, so don't let clients in.
+		// The node has failed or restarted since the poll, so the decisions have ignored its
+		// copies. One of them may be a second active of its vbucket, so don't let clients in.
 		return err
 	}
 	if len(undecided) > 0 {

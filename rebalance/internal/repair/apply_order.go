@@ -80,8 +80,8 @@ func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.Appl
 	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
 	p.promoting.remove(p.bucket, node)
 	if errors.As(err, new(*dcp.ApplyError)) {
-		// The command has only failed for some vbuckets. Go on as the worker would if both parts were
-		// one command: still set the topologies, but delete no copy.
+		// The command has only failed for some vbuckets. Go on as the worker would if both parts
+		// were one command: still set the topologies, but delete no copy.
 		c.Delete = nil
 	} else if err != nil {
 		return err

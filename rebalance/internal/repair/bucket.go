@@ -263,9 +263,9 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 // of diverged copies, because those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
 	// If the run has changed states or let clients into a node, poll again, so that the tracker
-	// learns the result. There are two reasons. If the tracker hasn't seen the new actives, it would
-	// mistake a clean stop of their engine for a crash. And once clients can write, a replica without
-	// a stream falls behind, which the tracker has to record.
+	// learns the result. There are two reasons. If the tracker hasn't seen the new actives, it
+	// would mistake a clean stop of their engine for a crash. And once clients can write, a replica
+	// without a stream falls behind, which the tracker has to record.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
@@ -299,9 +299,9 @@ func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 func (p *poll) resume(ctx context.Context) {
 	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
 	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
-		// An interrupted failover may have recorded a replica as excluded from its active's topology,
-		// although the topology still names it. Once that replica has a stream, it confirms durable
-		// writes again. So first record that the active may rely on it.
+		// An interrupted failover may have recorded a replica as excluded from its active's
+		// topology, although the topology still names it. Once that replica has a stream, it
+		// confirms durable writes again. So first record that the active may rely on it.
 		for _, d := range sound {
 			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}

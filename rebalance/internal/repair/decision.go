@@ -138,15 +138,15 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others. Fall back to the copy that the map names as active. The
-		// replicas then lose any plain writes that this copy lacks.
+		// No copy has the data of all others. Fall back to the copy that the map names as active.
+		// The replicas then lose any plain writes that this copy lacks.
 		//
 		// The copy has to meet two conditions:
 		//
 		//   - It has the data of all dead copies. A dead copy may have been active, and have
 		//     acknowledged writes to clients.
-		//   - It has the durable writes that the replicas have confirmed, because those may have been
-		//     acknowledged too.
+		//   - It has the durable writes that the replicas have confirmed, because those may have
+		//     been acknowledged too.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -233,8 +233,8 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Another copy has more data than the active. For now, only set the active to dead, so that the
-		// next decision can compare copies that no longer change.
+		// Another copy has more data than the active. For now, only set the active to dead, so that
+		// the next decision can compare copies that no longer change.
 		//
 		// That decision can only choose an active if some member of the chain has data. So if the
 		// better copy isn't a member, use a chain that names the demoted copy.
@@ -269,9 +269,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	rivals := members
 	if v.copies[active].hasData() {
 		// Also compare the active with the copies outside the chains. A move may have been building
-		// such a copy, so it may have writes that the active has lost. But don't do that for an empty
-		// active. An outdated leftover copy would have more data too, and couldn't be told from a newer
-		// one.
+		// such a copy, so it may have writes that the active has lost. But don't do that for an
+		// empty active. An outdated leftover copy would have more data too, and couldn't be told
+		// from a newer one.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -285,8 +285,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 				ahead = append(ahead, node)
 			}
 			if slices.Contains(members, node) {
-				// Only a copy in the chains can cause a conflict, because only such a copy would be rolled
-				// back. A copy outside the chains is simply kept if it has diverged.
+				// Only a copy in the chains can cause a conflict, because only such a copy would be
+				// rolled back. A copy outside the chains is simply kept if it has diverged.
 				named = append(named, node)
 			}
 		case unread:
@@ -466,11 +466,11 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				return Decision{}, v.needHistory([]string{active, node})
 			case no:
 				discard := slices.Contains(v.discard, node) && !isProtected
-				// The copy has data that the active lacks. It may only be deleted if the caller has allowed
-				// that, or if the extra data is of one of these kinds:
+				// The copy has data that the active lacks. It may only be deleted if the caller has
+				// allowed that, or if the extra data is of one of these kinds:
 				//
-				//   - Plain writes that the active once had, and has lost. For example, the active was
-				//     killed while a move was building this copy.
+				//   - Plain writes that the active once had, and has lost. For example, the active
+				//     was killed while a move was building this copy.
 				//   - Durable writes that never succeeded.
 				if !lostTail(v.copies[active], c) && !isUncommitted(v.copies[active], c) {
 					if !discard {

@@ -35,9 +35,9 @@ type FailoverCase struct {
 	// Lacks describes the acknowledged writes that all survivors may be missing: see
 	// insync.Tracker.Lacks.
 	//
-	// Endangered is about an active that survives, but was itself promoted earlier. It describes the
-	// durable writes that this active has received from its predecessor, and has yet to commit. The
-	// active may abort them if the failover leaves its chain without a majority: see
+	// Endangered is about an active that survives, but was itself promoted earlier. It describes
+	// the durable writes that this active has received from its predecessor, and has yet to commit.
+	// The active may abort them if the failover leaves its chain without a majority: see
 	// insync.Tracker.Endangered.
 	//
 	// Each field is nil if there is no such risk.

@@ -37,12 +37,12 @@ type Copy struct {
 	FailoverLog []kv.FailoverEntry
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
-	// Unadmitted means that the copy came back from a restart as an active, and hasn't been compared
-	// with the other copies since.
+	// Unadmitted means that the copy came back from a restart as an active, and hasn't been
+	// compared with the other copies since.
 	//
-	// The field Loaded is then the last seqno that the engine found in the copy's file. The copy may
-	// have later changes, such as expirations. But the engine has made those before the manager let
-	// clients in, and before it had any streams, so no other copy has them.
+	// The field Loaded is then the last seqno that the engine found in the copy's file. The copy
+	// may have later changes, such as expirations. But the engine has made those before the manager
+	// let clients in, and before it had any streams, so no other copy has them.
 	Unadmitted bool
 	Loaded     uint64
 	// ResumesFrom, HasLowerTTL and MarkedStale decide whether the copy is stale: see
@@ -57,11 +57,11 @@ type Copy struct {
 	// node had been failed over. The node's streams may have outlasted the failover. The copy may
 	// then have received new documents, and applied the old, lower limit to them.
 	MarkedStale bool
-	// Producer is the node from which the copy's worker has been told to replicate. It is only set if
-	// the copy is in the chain, and its node admits clients.
+	// Producer is the node from which the copy's worker has been told to replicate. It is only set
+	// if the copy is in the chain, and its node admits clients.
 	//
-	// If the producer is the active, [view.isStale] needn't check whether the copy has to be rebuilt.
-	// That was checked before the copy got its stream.
+	// If the producer is the active, [view.isStale] needn't check whether the copy has to be
+	// rebuilt. That was checked before the copy got its stream.
 	Producer string
 }
 

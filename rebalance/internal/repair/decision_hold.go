@@ -14,8 +14,8 @@ type Hold struct {
 	Nodes []string
 	// Copies holds the conflicting copies, by node.
 	Copies map[string]Copy
-	// Since is only set for the reason [Incomplete]. The remaining copies may be missing changes that
-	// were made after this time. It is the Unix epoch if the time is unknown.
+	// Since is only set for the reason [Incomplete]. The remaining copies may be missing changes
+	// that were made after this time. It is the Unix epoch if the time is unknown.
 	Since time.Time
 }
 

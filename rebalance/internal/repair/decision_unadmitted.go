@@ -60,10 +60,10 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 		return Decision{}, v.conflict(heir, node), true
 	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
 		// The other copies may lack durable writes that the restarted copy has, so none of them may
-		// replace it. What happens instead depends on the newest branches of the restarted copy and the
-		// heir. If they differ, return false, because the usual rules can deal with that. If they are
-		// the same, hold the vbucket. The usual rules would open a stream between the copies, which
-		// would not notice the divergence, and would mix their histories.
+		// replace it. What happens instead depends on the newest branches of the restarted copy and
+		// the heir. If they differ, return false, because the usual rules can deal with that. If
+		// they are the same, hold the vbucket. The usual rules would open a stream between the
+		// copies, which would not notice the divergence, and would mix their histories.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true

@@ -33,8 +33,8 @@ type Case struct {
 	// taken over.
 	Replaced []string
 	// HandedOver lists the nodes that have left the bucket in a handover: they moved their actives
-	// away, and were then failed over. Such a node may still have the copy that it had when it left.
-	// It is only in Servers once the manager has begun to add it back.
+	// away, and were then failed over. Such a node may still have the copy that it had when it
+	// left. It is only in Servers once the manager has begun to add it back.
 	HandedOver []string
 	// Reserved lists the joining nodes whose old copies a move may want to reuse. The decision
 	// keeps such a copy although it is outside the chain, provided that it can still become a
@@ -50,9 +50,9 @@ type Case struct {
 	// is in sync.
 	Gaps map[string]insync.Gap
 	// Both fields are about copies that came back from a restart as actives: see [Copy].Unadmitted.
-	// Replaceable lists the nodes with such a copy that could be failed over without a loss. Unsaved
-	// lists the nodes on which this run has failed to save the changes that only such copies have.
-	// Those copies must not be deleted.
+	// Replaceable lists the nodes with such a copy that could be failed over without a loss.
+	// Unsaved lists the nodes on which this run has failed to save the changes that only such
+	// copies have. Those copies must not be deleted.
 	Replaceable, Unsaved []string
 	// Refusing lists the nodes of Chain that have refused admission, and haven't been admitted
 	// since. Their replicas can't confirm any write.

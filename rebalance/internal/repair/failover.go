@@ -21,10 +21,10 @@ import (
 // the vbuckets that could not be failed over, so their chains still name the failed-over nodes.
 type FailoverResult struct {
 	Result
-	// Promoted maps each vbucket that has got a new active to that active's node. The other two maps
-	// are subsets of it. Overruled has the vbuckets in which no copy had the data of all others, and
-	// one was promoted anyway. HalfBuilt has those whose new active was still receiving its first
-	// snapshot, and may lack documents of any age.
+	// Promoted maps each vbucket that has got a new active to that active's node. The other two
+	// maps are subsets of it. Overruled has the vbuckets in which no copy had the data of all
+	// others, and one was promoted anyway. HalfBuilt has those whose new active was still receiving
+	// its first snapshot, and may lack documents of any age.
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the vbuckets that have kept their active, and have only lost replicas.
 	Shortened int
@@ -32,9 +32,9 @@ type FailoverResult struct {
 	NotDurable int
 	// Lost are the vbuckets without any copy.
 	Lost []uint16
-	// InDoubt lists the vbuckets whose new active may have wrong or unreadable documents. An earlier
-	// comparison has found that their copies differ or are unreadable, and the promoted copy isn't
-	// known to be a good one: see package findings.
+	// InDoubt lists the vbuckets whose new active may have wrong or unreadable documents. An
+	// earlier comparison has found that their copies differ or are unreadable, and the promoted
+	// copy isn't known to be a good one: see package findings.
 	InDoubt []uint16
 }
 
@@ -81,10 +81,10 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// The failover has stopped the workers of the failed-over nodes. But if some of a node's vbuckets
-	// couldn't be failed over, that node is still in the map, so start its worker again. Without a
-	// worker, the node wouldn't be polled until the janitor is next allowed to run, and the status
-	// wouldn't show if the node crashed.
+	// The failover has stopped the workers of the failed-over nodes. But if some of a node's
+	// vbuckets couldn't be failed over, that node is still in the map, so start its worker again.
+	// Without a worker, the node wouldn't be polled until the janitor is next allowed to run, and
+	// the status wouldn't show if the node crashed.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
@@ -416,8 +416,8 @@ func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *po
 		if len(f.run.result.Losses) == 0 || attempt == maxCheckPolls {
 			return p, nil
 		}
-		// Read the map again before the next poll. A rebalance may have changed some chains meanwhile,
-		// and deleted the copies that the old chains name.
+		// Read the map again before the next poll. A rebalance may have changed some chains
+		// meanwhile, and deleted the copies that the old chains name.
 		if f.doc, err = f.Maps.Get(ctx, f.bucket); err != nil {
 			return nil, err
 		}

@@ -72,9 +72,9 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	defer cancel()
 	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
 	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil {
-		// Go ahead with the failover even though the wait has failed. If an active then loses writes,
-		// that is noticed when the leaving node returns, because its copies are always compared with
-		// the actives.
+		// Go ahead with the failover even though the wait has failed. If an active then loses
+		// writes, that is noticed when the leaving node returns, because its copies are always
+		// compared with the actives.
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
 }
@@ -160,8 +160,9 @@ func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
 		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, leaving...)), len(c)) && !slices.Contains(leaving, c.Active())
 	}
 	// Wait twice. Each wait aims for the seqno that the active has when that wait begins. But a
-	// replica only confirms a durable write once it has the whole snapshot with that write, and that
-	// snapshot may end after the first wait's seqno. The second wait covers the rest of the snapshot.
+	// replica only confirms a durable write once it has the whole snapshot with that write, and
+	// that snapshot may end after the first wait's seqno. The second wait covers the rest of the
+	// snapshot.
 	for range 2 {
 		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, ofActive(canCommit)); err != nil {
 			return err

@@ -79,8 +79,8 @@ func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]
 	// Normally a restart shows in the field Load, the ID that the bucket gets each time an engine
-	// loads it. That ID may be missing, so also check whether the active's failover log has got a new
-	// entry since the poll.
+	// loads it. That ID may be missing, so also check whether the active's failover log has got a
+	// new entry since the poll.
 	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID
 	if history.Load != own.Load || newBranch {
 		p.silent[key.Node] = engineconn.ErrRestarted

@@ -83,9 +83,9 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			switch answer, answered := answers[node]; {
 			case answer.Admits:
 			case answered:
-				// The node answers but doesn't admit clients, so it has restarted. It may have served
-				// clients until long after the last poll, so tell the tracker when it was last heard from
-				// before the restart.
+				// The node answers but doesn't admit clients, so it has restarted. It may have
+				// served clients until long after the last poll, so tell the tracker when it was
+				// last heard from before the restart.
 				t.LastHeard(node, r.Workers.Interrupted(node))
 			case !r.Workers.Heard(node):
 				t.LastHeard(node, r.Workers.LastHeard(node))

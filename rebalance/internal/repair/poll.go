@@ -161,9 +161,9 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
-	// Ignore the servers that don't answer. An old copy can't be compared with an active that hasn't
-	// answered, so it isn't added to that active's chain. The next repair finds out whether the
-	// missing answer matters.
+	// Ignore the servers that don't answer. An old copy can't be compared with an active that
+	// hasn't answered, so it isn't added to that active's chain. The next repair finds out whether
+	// the missing answer matters.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
 	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {

@@ -238,8 +238,8 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil {
-		// The tracker isn't loaded, so the moves aren't recorded. At worst, some copies still count as
-		// out of sync, and a failover is refused until the janitor's next run.
+		// The tracker isn't loaded, so the moves aren't recorded. At worst, some copies still count
+		// as out of sync, and a failover is refused until the janitor's next run.
 		return nil
 	}
 	for _, change := range changes {
@@ -284,8 +284,8 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
 		if err != nil {
-			// The call fails, so the operator won't be shown the losses. Restore the tracker, so that it
-			// keeps reporting them.
+			// The call fails, so the operator won't be shown the losses. Restore the tracker, so
+			// that it keeps reporting them.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}

@@ -61,8 +61,8 @@ type Workers interface {
 	// Interrupted returns when a node that has recovered from an outage was last heard from before
 	// that outage, or the zero time if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped is for a node whose worker couldn't be stopped, so that its agent may still have queued
-	// commands. The argument err is the error from Stop.
+	// Dropped is for a node whose worker couldn't be stopped, so that its agent may still have
+	// queued commands. The argument err is the error from Stop.
 	//
 	// Dropped returns the time by which the agent will have discarded those commands, or the zero
 	// time if the agent isn't running. The result ok is false if no such time is known.
@@ -104,8 +104,8 @@ type Maps interface {
 	// Check returns an error if the stored map in doc must not be applied to the nodes, for example
 	// because they have a newer map. The argument copies has the nodes' answers to a poll.
 	//
-	// A repair calls Check at its start, when it has no answers yet and passes nil. It calls it again
-	// in each round, with that round's answers.
+	// A repair calls Check at its start, when it has no answers yet and passes nil. It calls it
+	// again in each round, with that round's answers.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
@@ -127,8 +127,8 @@ type Limits struct{ Prepare, Query, Apply time.Duration }
 type Repairer struct {
 	Env
 	reservations
-	// promotions remembers the seqnos at which this manager has promoted copies, because the engines'
-	// failover logs may show lower ones: see [Promotions].
+	// promotions remembers the seqnos at which this manager has promoted copies, because the
+	// engines' failover logs may show lower ones: see [Promotions].
 	promotions Promotions
 	// promoting lets the failovers of different buckets wait for each other's promotions.
 	promoting pendingPromotions
@@ -160,8 +160,8 @@ type Result struct {
 	// Kept and Discarded list, by vbucket, the nodes whose diverged copies were kept or deleted, as
 	// in [Decision].
 	Kept, Discarded map[uint16][]string
-	// KeptChanges and DiscardedChanges say how far the copies in Kept and in Discarded have diverged
-	// from their actives.
+	// KeptChanges and DiscardedChanges say how far the copies in Kept and in Discarded have
+	// diverged from their actives.
 	KeptChanges, DiscardedChanges cluster.Divergence
 	// Demoted has, by node, the actives that have become replicas because another copy
 	// had more data.
@@ -191,34 +191,34 @@ type run struct {
 	// earlier epoch can change their copies any more. A round only polls and changes these servers.
 	// The others count as not answering.
 	ready []string
-	// unfenced lists, by vbucket, the nodes on which the takeover of an interrupted move may still be
-	// running, because preparing the node for the run's epoch has failed to stop it. The run leaves
-	// those vbuckets unchanged.
+	// unfenced lists, by vbucket, the nodes on which the takeover of an interrupted move may still
+	// be running, because preparing the node for the run's epoch has failed to stop it. The run
+	// leaves those vbuckets unchanged.
 	unfenced map[uint16][]string
 	// rollBack is the set of streams that may roll back their consumer's copy. A stream is added
 	// when it has been refused because it needs a rollback. It is only opened again in a later
 	// round, after the copies have been compared once more.
 	rollBack map[vbmap.Stream]bool
-	// unsaved lists the nodes with restarted actives that have diverged, and whose extra changes this
-	// run has failed to save to files: see decision_unadmitted.go. Later rounds leave those vbuckets
-	// unchanged, instead of deleting the diverged copies.
+	// unsaved lists the nodes with restarted actives that have diverged, and whose extra changes
+	// this run has failed to save to files: see decision_unadmitted.go. Later rounds leave those
+	// vbuckets unchanged, instead of deleting the diverged copies.
 	unsaved []string
 	// forecast means that the run only asks what a failover would do, and that no real failover is
 	// about to follow. Such a run records nothing in the tracker.
 	//
-	// The reason is that it doesn't poll the nodes that it pretends to fail over, although they keep
-	// running. The tracker would take their missing answers for a fault, and would wrongly mark
-	// copies as out of sync.
+	// The reason is that it doesn't poll the nodes that it pretends to fail over, although they
+	// keep running. The tracker would take their missing answers for a fault, and would wrongly
+	// mark copies as out of sync.
 	forecast bool
-	// checking means that this is a dry run of a failover. Unlike a real failover, it doesn't end the
-	// streams from the failed-over nodes. So a node that doesn't answer the manager, but that other
-	// nodes still hear from, may be accepting writes right now. Its replicas then only count as in
-	// sync if they prove that they keep up with it.
+	// checking means that this is a dry run of a failover. Unlike a real failover, it doesn't end
+	// the streams from the failed-over nodes. So a node that doesn't answer the manager, but that
+	// other nodes still hear from, may be accepting writes right now. Its replicas then only count
+	// as in sync if they prove that they keep up with it.
 	checking bool
-	// reinstating means that the run has already been given its one extra round for replicas that are
-	// out of their actives' topologies. Such a replica can only be put back once it has a stream, so
-	// the run makes another round after it has opened those streams. Replicas that are still out
-	// after that round wait for the next run.
+	// reinstating means that the run has already been given its one extra round for replicas that
+	// are out of their actives' topologies. Such a replica can only be put back once it has a
+	// stream, so the run makes another round after it has opened those streams. Replicas that are
+	// still out after that round wait for the next run.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool

@@ -59,10 +59,10 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 		case err != nil && agreed:
 			return false, err
 		case err != nil:
-			// The caller hasn't asked to discard this node's copies. They are restarted actives that have
-			// diverged, and their changes can't be saved, so the next round leaves their vbuckets
-			// unchanged. Don't fail the run, because the clients of the node's other vbuckets are
-			// waiting.
+			// The caller hasn't asked to discard this node's copies. They are restarted actives
+			// that have diverged, and their changes can't be saved, so the next round leaves their
+			// vbuckets unchanged. Don't fail the run, because the clients of the node's other
+			// vbuckets are waiting.
 			p.recordFailure(err)
 			p.unsaved, did = append(p.unsaved, node), true
 		}
@@ -132,9 +132,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
 		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
-			// There is nothing to save, for one of two reasons. Either the active has all the data of the
-			// node's copy. Or the vbucket's chain is empty, and the copy that the node has kept since its
-			// handover is going to become the active.
+			// There is nothing to save, for one of two reasons. Either the active has all the data
+			// of the node's copy. Or the vbucket's chain is empty, and the copy that the node has
+			// kept since its handover is going to become the active.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

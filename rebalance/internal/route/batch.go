@@ -22,9 +22,9 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
-		// errNewMap means that the connection was new, that its first check has found a newer map than
-		// m, and that no request was sent. Most vbuckets are still where m says, so send the requests
-		// anyway.
+		// errNewMap means that the connection was new, that its first check has found a newer map
+		// than m, and that no request was sent. Most vbuckets are still where m says, so send the
+		// requests anyway.
 		if errors.Is(err, errNewMap) {
 			return c.sendTo(ctx, w, batch)
 		}
@@ -53,9 +53,9 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 					continue
 				}
 			}
-			// The remaining requests haven't been sent. Split them into new parts in three cases: the map
-			// has changed, another call has started to use one of their keys, or the lock p.behind, which
-			// they were waiting for, has been released.
+			// The remaining requests haven't been sent. Split them into new parts in three cases:
+			// the map has changed, another call has started to use one of their keys, or the lock
+			// p.behind, which they were waiting for, has been released.
 			newest, _ := c.latest()
 			goesOn := err == nil || errors.Is(err, errNewMap) || errors.Is(err, errBusyKey)
 			if goesOn && newest != nil && newest.identity() == m.identity() {
@@ -74,19 +74,20 @@ type part struct {
 	group
 	addr string
 	// The field key is the document key of the part's requests, if another call is using that key.
-	// These requests may have to wait for the other call, so they get a part of their own. Otherwise
-	// the field is empty.
+	// These requests may have to wait for the other call, so they get a part of their own.
+	// Otherwise the field is empty.
 	key string
 	// The field behind is the lock of an earlier batch that has returned without its answers, and
 	// therefore still holds its keys. It is set instead of the field key if no other call is using
 	// the request's key.
 	//
-	// All requests that wait for the same lock form one part. So a caller that repeats a batch needs
-	// one goroutine, instead of one for each key. That goroutine sends the part's first request on
-	// its own, which waits for the lock. It then splits the remaining requests into new parts.
+	// All requests that wait for the same lock form one part. So a caller that repeats a batch
+	// needs one goroutine, instead of one for each key. That goroutine sends the part's first
+	// request on its own, which waits for the lock. It then splits the remaining requests into new
+	// parts.
 	behind *keyLock
-	// sender is a number that [Client.split] assigns to each vbucket with durable writes. Writes with
-	// different numbers are in different parts, and so are sent in parallel. It is 0 for plain
+	// sender is a number that [Client.split] assigns to each vbucket with durable writes. Writes
+	// with different numbers are in different parts, and so are sent in parallel. It is 0 for plain
 	// writes.
 	sender int
 }

@@ -85,12 +85,12 @@ type Client struct {
 	// crash is set if the goroutine that polls for maps has panicked. All further operations then
 	// fail with this error.
 	crash error
-	// disputed means that one of the nodes in the client's map has sent the map of a different bucket
-	// with the same name. [Client.resolveDispute] has yet to ask the other nodes which bucket they
-	// have.
-	disputed bool
-	// nextSurvey is the earliest time at which [Client.resolveDispute] may again ask all nodes which
+	// disputed means that one of the nodes in the client's map has sent the map of a different
+	// bucket with the same name. [Client.resolveDispute] has yet to ask the other nodes which
 	// bucket they have.
+	disputed bool
+	// nextSurvey is the earliest time at which [Client.resolveDispute] may again ask all nodes
+	// which bucket they have.
 	nextSurvey time.Time
 
 	// fetching is a semaphore that lets one goroutine at a time fetch a map.
@@ -101,8 +101,8 @@ type Client struct {
 	// the first map arrives.
 	polling task.Group
 	// doubtWatchers runs a goroutine for each call that has returned with unanswered writes. The
-	// goroutine releases the lock on the call's keys once the answers have arrived, or the connection
-	// has ended.
+	// goroutine releases the lock on the call's keys once the answers have arrived, or the
+	// connection has ended.
 	doubtWatchers task.Group
 }
 
@@ -218,9 +218,9 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
 			return err
 		}
-		// Remember the error for the final message. But if ctx has ended before the node answered this
-		// attempt, keep the error of an earlier attempt, which says more about the cause than a timeout
-		// does.
+		// Remember the error for the final message. But if ctx has ended before the node answered
+		// this attempt, keep the error of an earlier attempt, which says more about the cause than
+		// a timeout does.
 		if last == nil || ctx.Err() == nil || status != nil {
 			last = err
 		}

@@ -43,8 +43,8 @@ func (m *Map) isDurable(request mcbp.Packet) bool {
 	for extras := request.FramingExtras; len(extras) > 0; {
 		info, rest, err := mcbp.NextFrameInfo(extras)
 		if err != nil || info.ID == mcbp.FrameInfoDurability {
-			// A request with malformed framing extras doesn't count as durable. The node refuses it, so
-			// it never waits for replicas.
+			// A request with malformed framing extras doesn't count as durable. The node refuses
+			// it, so it never waits for replicas.
 			return err == nil
 		}
 		extras = rest

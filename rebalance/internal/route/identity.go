@@ -94,8 +94,8 @@ const surveyInterval = time.Second
 // have the same new bucket, and none of those that answer still has the old one.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchTimeout {
-		// ctx ends too soon for the nodes to answer. Leave the decision to [Client.poll], which calls
-		// this method periodically.
+		// ctx ends too soon for the nodes to answer. Leave the decision to [Client.poll], which
+		// calls this method periodically.
 		return
 	}
 	c.mu.Lock()

@@ -26,21 +26,21 @@ type nodeWrites struct {
 // keyLock is the right to write some keys on one lane, or the request for that right. Several calls
 // to the same key may share a lock: they all use its lane, so the node executes them in order.
 type keyLock struct {
-	// call is the call that created the lock. Any other calls that share the lock write the same key,
-	// and are of the same [Kind].
+	// call is the call that created the lock. Any other calls that share the lock write the same
+	// key, and are of the same [Kind].
 	*call
 	// phase only moves forward.
 	phase phase
 	// lane is nil until the phase awaitingLane has ended. After that it never changes.
 	lane *lane
 	// calls counts the calls that hold the lock or wait for it. A call that has returned with
-	// unanswered writes still counts. When the count drops to 0, the lock is removed from the queues
-	// of its keys.
+	// unanswered writes still counts. When the count drops to 0, the lock is removed from the
+	// queues of its keys.
 	calls int
 	// callsInDoubt counts the lock's calls that have returned without an answer. The node may still
-	// execute their writes. So while the count is above 0, no other lock may get ahead of this one in
-	// a key's queue. Otherwise a later write could be executed first, and then be overwritten by the
-	// unanswered one.
+	// execute their writes. So while the count is above 0, no other lock may get ahead of this one
+	// in a key's queue. Otherwise a later write could be executed first, and then be overwritten by
+	// the unanswered one.
 	callsInDoubt int
 	// granted is closed when the phase becomes writing.
 	granted chan struct{}
@@ -53,8 +53,8 @@ const (
 	// awaitingKeys means that another lock is ahead in the key's queue. A lock with several keys
 	// never waits in this phase: it is only created if all its keys are free.
 	awaitingKeys phase = iota
-	// awaitingLane means that the lock has reached the front of the queue of each of its keys, and is
-	// waiting for a [lane] on which to send its writes.
+	// awaitingLane means that the lock has reached the front of the queue of each of its keys, and
+	// is waiting for a [lane] on which to send its writes.
 	awaitingLane
 	// overtaken means that the lock has got its [lane], but is no longer first in its key's queue.
 	// Plain writes went ahead of it while it was waiting for the lane, and it now waits for those

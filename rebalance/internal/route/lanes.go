@@ -28,8 +28,8 @@ const (
 	// has its lane to itself.
 	DurableWrite
 	// Callback is a caller's function that gets the connection. The function may send any requests,
-	// and may change the connection's features. Even if it reports success, some of its requests may
-	// still be unanswered.
+	// and may change the connection's features. Even if it reports success, some of its requests
+	// may still be unanswered.
 	Callback
 	kinds
 )
@@ -43,9 +43,9 @@ const (
 	// calls.
 	//
 	// A lane can still end up with almost twice as many: when it is just below the limit, it may be
-	// given a full lock. The callers of all those calls may give up waiting, and package kv closes a
-	// connection that has too many such abandoned calls. So twice maxCalls must stay below that limit
-	// of package kv.
+	// given a full lock. The callers of all those calls may give up waiting, and package kv closes
+	// a connection that has too many such abandoned calls. So twice maxCalls must stay below that
+	// limit of package kv.
 	maxCalls = 2000
 	// baseStallTimeout is how long a busy lane may go without an answer before it counts as
 	// stalled, so that new writes avoid it.
@@ -69,8 +69,8 @@ type group struct {
 // client's mutex guards its fields.
 type lane struct {
 	*session
-	// stallTimeout is how long the lane may be busy without an answer before new plain writes use the
-	// next lane of the pool instead.
+	// stallTimeout is how long the lane may be busy without an answer before new plain writes use
+	// the next lane of the pool instead.
 	//
 	// The first lane has baseStallTimeout, and each of the next five lanes has twice the timeout of
 	// the lane before it. That keeps the client from opening many lanes on a slow link, where they

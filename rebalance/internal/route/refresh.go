@@ -117,8 +117,9 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 		case c.fetching <- struct{}{}:
 			defer func() { <-c.fetching }()
 		case <-ctx.Done():
-			// ctx has ended while another goroutine was fetching a map, so the node was never asked.
-			// Return nil, because an error would wrongly suggest that the connection has failed.
+			// ctx has ended while another goroutine was fetching a map, so the node was never
+			// asked. Return nil, because an error would wrongly suggest that the connection has
+			// failed.
 			return nil
 		}
 		if c.hasNewer(old) {

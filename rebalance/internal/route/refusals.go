@@ -36,8 +36,8 @@ func isPermanent(err error) bool { return errors.As(err, new(*kv.ConnectError)) 
 func (c *Client) askListedNodes(ctx context.Context, timeout time.Duration, seed string) (isFinal bool) {
 	list, err := c.nodeList(ctx, timeout, seed)
 	if err != nil {
-		// Only a denial of access is final. Any other error may go away: for example, a node that has
-		// just started has no list of nodes yet.
+		// Only a denial of access is final. Any other error may go away: for example, a node that
+		// has just started has no list of nodes yet.
 		return errors.Is(err, mcbp.StatusNoAccess)
 	}
 	addrs, _ := c.opts.addrs(&list, seed, nil)

@@ -77,8 +77,8 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 		return &UnansweredError{Err: err}
 	}
 	// The write was answered, so endCall can release the lock at once, which a nil conn tells it to
-	// do. A callback, however, may have stopped waiting for a request without reporting an error. So
-	// for a callback, endCall gets the connection, and checks it for unanswered requests.
+	// do. A callback, however, may have stopped waiting for a request without reporting an error.
+	// So for a callback, endCall gets the connection, and checks it for unanswered requests.
 	if w.kind != Callback {
 		conn = nil
 	}
@@ -97,10 +97,10 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		// Disable the timeout after which package kv closes a connection whose socket accepts no more
-		// data. Closing a lane's connection releases the locks on its keys, even if the node may still
-		// execute the writes to them. So a connection with unanswered writes may only be closed once
-		// doubtTimeout has expired.
+		// Disable the timeout after which package kv closes a connection whose socket accepts no
+		// more data. Closing a lane's connection releases the locks on its keys, even if the node
+		// may still execute the writes to them. So a connection with unanswered writes may only be
+		// closed once doubtTimeout has expired.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {

@@ -22,8 +22,8 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
 	Since time.Time `json:"since"`
-	// A pass compares all vbuckets of the bucket in order. Next is the vbucket that the pass compares
-	// next, and Stepped is when it got to the vbucket before that one.
+	// A pass compares all vbuckets of the bucket in order. Next is the vbucket that the pass
+	// compares next, and Stepped is when it got to the vbucket before that one.
 	Next    int       `json:"next"`
 	Stepped time.Time `json:"stepped"`
 	// Urgent lists the vbuckets that are compared out of turn, without waiting for the regular pass
@@ -33,22 +33,22 @@ type record struct {
 	// Skipped lists the vbuckets that could not be compared. Problem is the most recent reason.
 	Skipped []uint16 `json:"skipped,omitempty"`
 	Problem string   `json:"problem,omitempty"`
-	// Ended is when the regular pass last reached the bucket's final vbucket. The pass only counts as
-	// complete once the vbuckets in Skipped have been compared too. Completed is then set to the time
-	// in Ended.
+	// Ended is when the regular pass last reached the bucket's final vbucket. The pass only counts
+	// as complete once the vbuckets in Skipped have been compared too. Completed is then set to the
+	// time in Ended.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
-	// Differences duplicates the differences that package findings stores for the bucket. It is only
-	// there for managers of release 0.9, which read them from this record.
+	// Differences duplicates the differences that package findings stores for the bucket. It is
+	// only there for managers of release 0.9, which read them from this record.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
-	// Limits and Servers are the bucket's maximum TTLs and its servers, as [record.observe] last saw
-	// them. Away lists the nodes that have stopped being servers of the bucket, and may return with
-	// their old copies.
+	// Limits and Servers are the bucket's maximum TTLs and its servers, as [record.observe] last
+	// saw them. Away lists the nodes that have stopped being servers of the bucket, and may return
+	// with their old copies.
 	//
-	// Epoch is the last seen value of the bucket's epoch. A new epoch shows that copies may have been
-	// moved or rebuilt. The field is only updated while the bucket has findings, that is, copies that
-	// are known to differ or to be unreadable.
+	// Epoch is the last seen value of the bucket's epoch. A new epoch shows that copies may have
+	// been moved or rebuilt. The field is only updated while the bucket has findings, that is,
+	// copies that are known to differ or to be unreadable.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`

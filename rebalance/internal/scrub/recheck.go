@@ -26,9 +26,9 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	now := time.Now()
 	p.rechecks.observe(now, chains)
 	for _, at := range p.rechecks.due(now) {
-		// Only the nodes in this vbucket's chain have to be healthy. Don't wait for the bucket's other
-		// nodes: a finding can block a rebalance, so the cluster may be unable to heal until this check
-		// has cleared the finding.
+		// Only the nodes in this vbucket's chain have to be healthy. Don't wait for the bucket's
+		// other nodes: a finding can block a rebalance, so the cluster may be unable to heal until
+		// this check has cleared the finding.
 		mustWait := func() bool { return p.obstacleOn(at.bucket, chains[at].Members()) != "" }
 		if !mustWait() {
 			return p.recheckOne(ctx, at, chains[at], mustWait), err

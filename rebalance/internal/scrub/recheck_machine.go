@@ -26,9 +26,9 @@ const (
 	// If a vbucket's finding is still open after a check, no vbucket is checked for a while. That
 	// pause is pauseFactor times as long as the check took, but at most maxPause.
 	//
-	// If the vbucket has an unreadable copy, the pause is always maxPause. That copy's engine counts
-	// the failed reads. Frequent failures would make its disk look broken, which could get the node
-	// failed over.
+	// If the vbucket has an unreadable copy, the pause is always maxPause. That copy's engine
+	// counts the failed reads. Frequent failures would make its disk look broken, which could get
+	// the node failed over.
 	pauseFactor = 4
 	maxPause    = 30 * time.Second
 )

@@ -47,9 +47,9 @@ const (
 	// yieldInterval is how often a running comparison checks whether it has to be aborted, for
 	// example because a rebalance has started.
 	yieldInterval = 100 * time.Millisecond
-	// After a comparison, the scrubber pauses for restFactor times as long as the comparison took. So
-	// it spends at most 2 % of the time on comparisons. The pause is shortened if the scrubber would
-	// otherwise be too slow to compare a whole bucket within the configured interval.
+	// After a comparison, the scrubber pauses for restFactor times as long as the comparison took.
+	// So it spends at most 2 % of the time on comparisons. The pause is shortened if the scrubber
+	// would otherwise be too slow to compare a whole bucket within the configured interval.
 	restFactor = 49
 )
 
@@ -135,9 +135,9 @@ type process struct {
 	// isFailing means that the previous round has failed. Further failures aren't logged then, so
 	// that a lasting failure is only logged once.
 	isFailing bool
-	// examined is the ID of the last rebalance for which [process.examineFailedMove] has compared the
-	// copies of the vbucket that failed to move. It keeps that comparison from being repeated in
-	// every round.
+	// examined is the ID of the last rebalance for which [process.examineFailedMove] has compared
+	// the copies of the vbucket that failed to move. It keeps that comparison from being repeated
+	// in every round.
 	examined string
 }
 

@@ -69,8 +69,8 @@ var table = []Setting{
 		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
 		Changes: true, Tracked: true, values: lifetime{least: 60, words: choice{"default=259200"}},
 		// Left to themselves, engines purge the tombstones of an ephemeral bucket after a minute. A
-		// replica or a backup that is more than a minute behind would then have to start from scratch.
-		// So our default is a day.
+		// replica or a backup that is more than a minute behind would then have to start from
+		// scratch. So our default is a day.
 		ephemeral: &Setting{
 			initial: "default", key: PurgeAgeKey, values: lifetime{words: choice{"default=86400", "none=-1"}},
 		},

@@ -33,8 +33,8 @@ var roles = map[string]grant{
 		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
 		"SystemXattrRead", "SystemXattrWrite", "MetaWrite", "SimpleStats",
 	}},
-	// The engine only lets a user select a bucket if the user has some privilege for it. So this role
-	// gets a privilege that allows nothing by itself.
+	// The engine only lets a user select a bucket if the user has some privilege for it. So this
+	// role gets a privilege that allows nothing by itself.
 	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}},
 }
 

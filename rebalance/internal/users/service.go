@@ -44,9 +44,9 @@ type Service struct {
 	mu    sync.Mutex
 	nodes map[string]delivery
 	// The field awaited is the revision of the user list that every node is expected to have. A new
-	// revision is only recorded here once the first attempt to deliver it has ended. Until then, the
-	// call that made the change is still delivering it, so [Service.Behind] doesn't report the nodes
-	// that lack it.
+	// revision is only recorded here once the first attempt to deliver it has ended. Until then,
+	// the call that made the change is still delivering it, so [Service.Behind] doesn't report the
+	// nodes that lack it.
 	awaited uint64
 }
 

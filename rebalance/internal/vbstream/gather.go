@@ -14,8 +14,8 @@ const (
 	// gatherAfter is how many reads of a stream return without a delay, so that a short stream is
 	// never slowed down.
 	gatherAfter = 8
-	// After the first gatherAfter reads, each read waits until gatherSize bytes have arrived, but no
-	// longer than gatherTime.
+	// After the first gatherAfter reads, each read waits until gatherSize bytes have arrived, but
+	// no longer than gatherTime.
 	gatherSize = readSize / 2
 	gatherTime = 5 * time.Millisecond
 )

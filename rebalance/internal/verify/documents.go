@@ -12,8 +12,8 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// Rev is the document's revision. [Compare] ignores it, and it is only filled in for the sake of
-	// managers of earlier releases.
+	// Rev is the document's revision. [Compare] ignores it, and it is only filled in for the sake
+	// of managers of earlier releases.
 	//
 	// Revisions can differ between healthy copies. When an engine prepares a durable delete, it
 	// raises the revision in the active's memory, and aborting the delete doesn't undo that.
@@ -44,8 +44,8 @@ func (d Difference) seqno() uint64 { return max(d.Active.Seqno, d.Replica.Seqno)
 type Documents struct {
 	All iter.Seq2[Document, error]
 	// End is the copy's high seqno at the time when it was read. If the other copy in a comparison
-	// has a change with a higher seqno, that is no difference: the change may simply not have reached
-	// this copy yet.
+	// has a change with a higher seqno, that is no difference: the change may simply not have
+	// reached this copy yet.
 	End uint64
 }
 

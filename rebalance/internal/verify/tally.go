@@ -37,9 +37,9 @@ type Result struct {
 	// later in the comparison.
 	Sample []Difference
 
-	// ActiveExpiresFirst means that some document expires earlier in the active than in the replica,
-	// and ReplicaExpiresFirst means the opposite. OtherFields means that some document differs in
-	// more than its expiry.
+	// ActiveExpiresFirst means that some document expires earlier in the active than in the
+	// replica, and ReplicaExpiresFirst means the opposite. OtherFields means that some document
+	// differs in more than its expiry.
 	//
 	// If Truncated is true, these three fields also cover the differences that there was no room to
 	// remember, although no second comparison has confirmed those.
@@ -81,8 +81,8 @@ type mark struct {
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
-	// lacking says which copy, the active or the replica, lacks the version of the document that has
-	// the seqno in this mark. It is 0 if both copies have a version with that seqno.
+	// lacking says which copy, the active or the replica, lacks the version of the document that
+	// has the seqno in this mark. It is 0 if both copies have a version with that seqno.
 	lacking side
 }
 

@@ -37,8 +37,8 @@ type Ahead struct {
 
 // Token is the fencing token of a [Change].
 type Token struct {
-	// Epoch identifies the operation that sends the change. Each rebalance and each janitor run gets
-	// a new, higher epoch from the store, so that a worker can refuse the changes of an older
+	// Epoch identifies the operation that sends the change. Each rebalance and each janitor run
+	// gets a new, higher epoch from the store, so that a worker can refuse the changes of an older
 	// operation.
 	Epoch uint64 `json:"epoch"`
 	// Owner names who is responsible for the streams that the command opens. Until that owner sends
@@ -108,8 +108,8 @@ type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
 	// Resume forbids rollbacks: a stream that would roll its copy back fails with a
-	// *dcp.RollbackRefused. The manager then compares the copies, and may send the command again with
-	// Resume set to false.
+	// *dcp.RollbackRefused. The manager then compares the copies, and may send the command again
+	// with Resume set to false.
 	//
 	// That allows the rollback, but only on the connection on which it was refused. If that
 	// connection has been lost since, the producer may have lost more data, so the manager's
@@ -121,8 +121,8 @@ type OpenStreams struct {
 	Patience time.Duration `json:"patience,omitempty"`
 	// ConnectTimeout, unless 0, is how long to wait for the connection to a producer if Resume is
 	// set. If a stream has no connection by then, the command reports a *dcp.NotConnectedError for
-	// it, but the worker keeps trying to open it in the background. Agents of earlier releases ignore
-	// this field.
+	// it, but the worker keeps trying to open it in the background. Agents of earlier releases
+	// ignore this field.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 

@@ -7,9 +7,9 @@ import "github.com/shearpin/shearpin/dcp/kv"
 type ReleaseFiles struct {
 	Token
 	VB uint16 `json:"vb"`
-	// If MaxBytes isn't 0, the command also checks whether another node could download the vbucket's
-	// data file from this node. It fails if that file is larger than MaxBytes, or is unfit to be
-	// copied for another reason.
+	// If MaxBytes isn't 0, the command also checks whether another node could download the
+	// vbucket's data file from this node. It fails if that file is larger than MaxBytes, or is
+	// unfit to be copied for another reason.
 	MaxBytes uint64 `json:"max_bytes,omitempty"`
 }
 

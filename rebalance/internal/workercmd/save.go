@@ -38,8 +38,8 @@ type Saved struct {
 	Folder  string `json:"folder,omitempty"`
 	Changes int    `json:"changes,omitempty"`
 	// Partial means that some parts of the copies couldn't be read, and so weren't saved. Pruned
-	// counts the unreadable documents that were deleted from the copies in [Save].Prune. It is nil if
-	// the agent has ignored that request. Release 1.0 added Partial and Pruned.
+	// counts the unreadable documents that were deleted from the copies in [Save].Prune. It is nil
+	// if the agent has ignored that request. Release 1.0 added Partial and Pruned.
 	Partial bool `json:"partial,omitempty"`
 	Pruned  *int `json:"pruned,omitempty"`
 	// Keys maps each SCOPE.COLLECTION to the file that lists the keys of its pruned documents. The

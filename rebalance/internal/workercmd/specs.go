@@ -30,8 +30,8 @@ const (
 	// OneVBucket is the scope of commands that only affect the vbucket in their VB field. Such a
 	// change waits for earlier changes to that vbucket, but not for changes to other vbuckets.
 	OneVBucket
-	// Unordered is the scope of commands that needn't run in any particular order relative to others,
-	// because they aren't steps of a vbucket's move.
+	// Unordered is the scope of commands that needn't run in any particular order relative to
+	// others, because they aren't steps of a vbucket's move.
 	Unordered
 )
 

@@ -25,8 +25,8 @@ type Workers interface {
 	// Limit returns a worker's timeout for a command, 0 for none.
 	Limit(c Command) time.Duration
 
-	// Count sets the vbuckets of a bucket that are being moved to a node. The replication traffic of
-	// these vbuckets into that node then counts as move traffic. Carried returns the total move
+	// Count sets the vbuckets of a bucket that are being moved to a node. The replication traffic
+	// of these vbuckets into that node then counts as move traffic. Carried returns the total move
 	// traffic in bytes, which never decreases.
 	Count(bucket, node string, vbs []uint16)
 	// CountNothing stops counting move traffic.

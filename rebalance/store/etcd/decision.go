@@ -16,8 +16,8 @@ type attempt struct {
 // answer is etcd's response to an attempt.
 type answer struct {
 	// The field held is true if the transaction's conditions were met, so that etcd has applied all
-	// its writes. If they weren't met, the fields leader and head have the values that the leader key
-	// and the head key now have in etcd.
+	// its writes. If they weren't met, the fields leader and head have the values that the leader
+	// key and the head key now have in etcd.
 	held         bool
 	leader, head string
 	// refused means that etcd has rejected the request, because the request is too large or because

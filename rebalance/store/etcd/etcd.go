@@ -270,8 +270,8 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 	if err != nil {
 		return "", err
 	}
-	// If etcd was slow to grant the lease, much of the lease's time may have passed already. Renew it
-	// first, or it could expire during an equally slow write of the leader key.
+	// If etcd was slow to grant the lease, much of the lease's time may have passed already. Renew
+	// it first, or it could expire during an equally slow write of the leader key.
 	if now := timing.BootTime(); now.Sub(sent) > renewInterval {
 		err := w.timeouts.runRenewal(ctx, func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, w.candidate.id) })
 		if err != nil {

@@ -89,9 +89,9 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 		member.Version = status.GetVersion()
 		return status.GetHeader(), err
 	})
-	// Some versions of etcd only report their status to an administrator, so a failed status request
-	// doesn't prove that the member is unhealthy. In that case, check whether it accepts a write
-	// instead.
+	// Some versions of etcd only report their status to an administrator, so a failed status
+	// request doesn't prove that the member is unhealthy. In that case, check whether it accepts a
+	// write instead.
 	if err != nil {
 		member.Err = m.tryWrite(ctx)
 		member.Full = errors.Is(member.Err, rpctypes.ErrNoSpace)

@@ -30,9 +30,9 @@ type Profile struct {
 	Managers int
 	// URLs are the URLs of all managers that the cluster should have, if they are known. Since 1.2.
 	//
-	// The leader uses them when a machine asks for permission to stop while a manager is missing. If
-	// the missing manager belongs on that very machine, the machine can still get permission, because
-	// stopping it takes no further manager away.
+	// The leader uses them when a machine asks for permission to stop while a manager is missing.
+	// If the missing manager belongs on that very machine, the machine can still get permission,
+	// because stopping it takes no further manager away.
 	URLs []string
 	// Expiring describes the manager's certificates that expire soon. While the manager is a
 	// standby, it is published as [Standby].Expiring, for the leader to report. Since 1.3.

@@ -36,9 +36,9 @@ const (
 	headerKey   = "header"
 	manifestKey = "manifest"
 	// oldCleanKey is the key under which old releases, which predate [State], record a clean
-	// shutdown. Those releases don't read State, so they treat a clean shutdown by a newer release as
-	// unclean. They don't update State either. So if this key is present, the list of vbuckets in
-	// State may be outdated.
+	// shutdown. Those releases don't read State, so they treat a clean shutdown by a newer release
+	// as unclean. They don't update State either. So if this key is present, the list of vbuckets
+	// in State may be outdated.
 	oldCleanKey = "clean"
 )
 

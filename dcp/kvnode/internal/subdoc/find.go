@@ -8,8 +8,8 @@ import (
 
 // place is the location in a document that a path resolves to.
 type place struct {
-	// missing holds the steps at the end of the path that don't exist in the document. It is empty if
-	// the whole path exists.
+	// missing holds the steps at the end of the path that don't exist in the document. It is empty
+	// if the whole path exists.
 	missing []step
 	// start and end enclose the value. If steps are missing, they enclose the innermost container
 	// that exists.
@@ -17,8 +17,8 @@ type place struct {
 	// entry is the offset at which the value's entry in its container begins. In an object, that is
 	// the offset of the key.
 	entry int
-	// entries is the number of entries that precede the value in its container. If steps are missing,
-	// it is the number of all entries in the innermost container that exists.
+	// entries is the number of entries that precede the value in its container. If steps are
+	// missing, it is the number of all entries in the innermost container that exists.
 	entries int
 }
 

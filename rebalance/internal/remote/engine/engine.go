@@ -32,8 +32,8 @@ type Handler struct {
 	// connection closes, because the manager may send the same request again, and must then get the
 	// same answer. If Changes is false, the context also ends when the connection closes.
 	Changes bool
-	// Do executes the request, and returns the answer, which is sent as JSON. An error is encoded in
-	// such a way that the manager gets an error of the same type.
+	// Do executes the request, and returns the answer, which is sent as JSON. An error is encoded
+	// in such a way that the manager gets an error of the same type.
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
 	// With returns the handler for a request with an attachment. It is nil if the
 	// request takes none.

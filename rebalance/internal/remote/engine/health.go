@@ -26,8 +26,8 @@ import (
 type healthChecker struct {
 	life    context.Context // the parent of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
-	// timeout is how long the engine may take to answer the first request on a new connection, which
-	// asks for its version.
+	// timeout is how long the engine may take to answer the first request on a new connection,
+	// which asks for its version.
 	timeout time.Duration
 	log     *slog.Logger
 

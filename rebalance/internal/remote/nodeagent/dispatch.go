@@ -275,8 +275,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 		return nil, err
 	}
 	// Start the work while holding s.mu, so that the session can't end between the checks above and
-	// the start. If the session ends later, the work is certain to have been started before that, and
-	// a bucket worker finds the command in its mailbox ahead of the message about the session's end.
+	// the start. If the session ends later, the work is certain to have been started before that,
+	// and a bucket worker finds the command in its mailbox ahead of the message about the session's
+	// end.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Start(func() error {
 		stack.Grow()

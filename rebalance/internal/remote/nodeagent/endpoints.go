@@ -91,7 +91,8 @@ func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 			g.unknown = load != g.known
 		}
 		// Refuse connections to the other nodes too, and not just those to our own engine. If a new
-		// agent has replaced this one, a producer would drop that agent's connection in favour of ours.
+		// agent has replaced this one, a producer would drop that agent's connection in favour of
+		// ours.
 		if g.unknown && !led {
 			return errUnknownLoad
 		}

@@ -19,8 +19,8 @@ const (
 	// behind it.
 	maxOrder = 64 << 10
 	// ordersAtOnce is the maximum number of unanswered orders in an exchange. At that limit, the
-	// agent reads no further orders until one is answered. So the orders of an exchange take at most
-	// maxBodies bytes, which is the same limit as for the requests outside exchanges.
+	// agent reads no further orders until one is answered. So the orders of an exchange take at
+	// most maxBodies bytes, which is the same limit as for the requests outside exchanges.
 	ordersAtOnce = maxBodies / maxOrder
 	// linger is how long an answer waits to be batched with other answers.
 	linger = 5 * time.Millisecond

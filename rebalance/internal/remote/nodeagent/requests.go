@@ -178,9 +178,10 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// Stop returns the seqnos up to which the node has confirmed durable writes, and a second
-			// call wouldn't return them again. So don't let this call be cancelled. Its result must end
-			// up in the stored answer, which the manager gets if it repeats the request.
+			// Stop returns the seqnos up to which the node has confirmed durable writes, and a
+			// second call wouldn't return them again. So don't let this call be cancelled. Its
+			// result must end up in the stored answer, which the manager gets if it repeats the
+			// request.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),

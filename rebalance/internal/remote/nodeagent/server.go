@@ -94,8 +94,8 @@ type server struct {
 	// sessionCtx ends with the leader's session, or when another manager takes over.
 	sessionCtx context.Context
 	endSession context.CancelCauseFunc
-	// directory is the revision of the last [wire.Directory], the list of the nodes' addresses, that
-	// the current leader has sent.
+	// directory is the revision of the last [wire.Directory], the list of the nodes' addresses,
+	// that the current leader has sent.
 	directory uint64
 	timer     actors.Stopper
 	closed    bool

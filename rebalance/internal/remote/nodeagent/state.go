@@ -27,8 +27,8 @@ import (
 type stateFile struct {
 	path string
 	mu   sync.Mutex
-	// file is the open state file, on which the agent holds a file lock to keep other agents out. It
-	// is nil if the state is only kept in memory.
+	// file is the open state file, on which the agent holds a file lock to keep other agents out.
+	// It is nil if the state is only kept in memory.
 	file *os.File
 	slot slot
 }

@@ -15,9 +15,9 @@ import (
 type Request struct {
 	// Cluster is the cluster's UUID.
 	Cluster string `json:"cluster,omitempty"`
-	// Term is the sender's term as leader. Manager is a random ID that a manager chooses each time it
-	// starts. The term alone doesn't identify the sender, because two managers that run on separate
-	// copies of a store can have the same term.
+	// Term is the sender's term as leader. Manager is a random ID that a manager chooses each time
+	// it starts. The term alone doesn't identify the sender, because two managers that run on
+	// separate copies of a store can have the same term.
 	Term    Term   `json:"term,omitzero"`
 	Manager string `json:"manager,omitempty"`
 	// Session is from [Welcome]. Instance is the agent process that the request was first sent to.
@@ -96,8 +96,8 @@ type Answer struct {
 
 // Term is a manager's term as leader. Later terms are higher.
 type Term struct {
-	// Generation is increased when the store is restored or copied. Revision is increased each time a
-	// manager starts on that store.
+	// Generation is increased when the store is restored or copied. Revision is increased each time
+	// a manager starts on that store.
 	Generation uint64 `json:"generation,omitempty"`
 	Revision   uint64 `json:"revision,omitempty"`
 }

@@ -15,8 +15,8 @@ import (
 
 // Files in an engine's folder from which its agent learns the engine's state.
 const (
-	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent needs it to find the engine's
-	// memory limits, because the agent's own cgroup has different limits.
+	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent needs it to find the
+	// engine's memory limits, because the agent's own cgroup has different limits.
 	CgroupFile = "cgroup"
 	// ContainerFile has a [Container] in JSON. The process that starts the engine measures the
 	// container from inside, and keeps this file up to date.
@@ -42,7 +42,8 @@ const (
 
 // The contents of [ProblemKindFile].
 const (
-	// FewFiles means that the engine's limit on open files is too low for its number of connections.
+	// FewFiles means that the engine's limit on open files is too low for its number of
+	// connections.
 	FewFiles = "few_files"
 	// OtherProblem stands for all other problems.
 	OtherProblem = "other"

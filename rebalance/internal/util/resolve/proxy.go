@@ -27,8 +27,8 @@ type Route struct {
 	dialer   *Dialer
 	endpoint string
 	// detour is the text that [Route.Explain] adds to errors. It says that the attempt to connect
-	// through the proxy has failed, or has had no answer yet. It is nil until the proxy is tried, and
-	// again once a connection has been made.
+	// through the proxy has failed, or has had no answer yet. It is nil until the proxy is tried,
+	// and again once a connection has been made.
 	detour atomic.Pointer[string]
 }
 

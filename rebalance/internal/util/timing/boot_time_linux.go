@@ -19,8 +19,8 @@ func BootTime() time.Time {
 		return time.Now()
 	}
 	// The difference between the two clocks is the total time for which the machine has been
-	// suspended. Any delay between reading the first clock and the second makes the result too small.
-	// The true total never shrinks, so keep the largest result seen.
+	// suspended. Any delay between reading the first clock and the second makes the result too
+	// small. The true total never shrinks, so keep the largest result seen.
 	found := int64(time.Duration(sinceBoot.Nano() - awake.Nano()).Round(time.Millisecond))
 	known := suspended.Load()
 	for found > known && !suspended.CompareAndSwap(known, found) {

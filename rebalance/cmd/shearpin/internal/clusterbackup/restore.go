@@ -214,9 +214,9 @@ type plannedBucket struct {
 	number   int
 	missing  error
 	contents backup.Contents
-	// The field existing is the bucket of this name that the cluster already has, or nil. If replaces
-	// is true, that bucket must be deleted and created again, because its settings can't be edited to
-	// match the backup. Only an empty bucket is ever replaced.
+	// The field existing is the bucket of this name that the cluster already has, or nil. If
+	// replaces is true, that bucket must be deleted and created again, because its settings can't
+	// be edited to match the backup. Only an empty bucket is ever replaced.
 	existing *cluster.BucketStatus
 	replaces bool
 	// edits holds the saved settings that still have to be applied to the existing bucket.
@@ -324,9 +324,10 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			default:
 				fixed = append(fixed, s.Name)
 			}
-			// Warn if the setting changes only because the backup has no value for it. A missing value
-			// normally means that the original bucket had the default. But releases before 0.8 didn't
-			// save these settings at all, so the original bucket may have had another value.
+			// Warn if the setting changes only because the backup has no value for it. A missing
+			// value normally means that the original bucket had the default. But releases before
+			// 0.8 didn't save these settings at all, so the original bucket may have had another
+			// value.
 			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
 				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}

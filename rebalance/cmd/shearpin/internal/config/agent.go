@@ -120,8 +120,8 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 		a.checkDaemonFiles(ck)
 	}
 	a.checkMonitoringFiles(ck)
-	// A state file on a read-only file system is only a warning. The agent must still start, so that
-	// it can report that the disk is read-only.
+	// A state file on a read-only file system is only a warning. The agent must still start, so
+	// that it can report that the disk is read-only.
 	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) {
 		ck.warnf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
 	} else {

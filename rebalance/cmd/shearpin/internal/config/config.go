@@ -45,8 +45,8 @@ type Config struct {
 	Connections     int      `yaml:"connections"`
 	JanitorInterval Duration `yaml:"janitor_interval"`
 	Seed            uint64   `yaml:"seed"`
-	// Verify selects how a rebalance compares each new copy of a vbucket with the active, before the
-	// vbucket switches to its new chain. If it is empty, nothing is compared.
+	// Verify selects how a rebalance compares each new copy of a vbucket with the active, before
+	// the vbucket switches to its new chain. If it is empty, nothing is compared.
 	Verify   string   `yaml:"verify"`
 	Retry    Retry    `yaml:"retry"`
 	Throttle Throttle `yaml:"throttle"`
@@ -73,8 +73,8 @@ type Node struct {
 	Addr   string `yaml:"addr"`
 	Group  string `yaml:"group"`
 	Weight int    `yaml:"weight"`
-	// Agent is the host:port of the node's agent. It is empty if the node has no agent, in which case
-	// the manager itself runs the replication streams into the node.
+	// Agent is the host:port of the node's agent. It is empty if the node has no agent, in which
+	// case the manager itself runs the replication streams into the node.
 	Agent string `yaml:"agent"`
 	// External is the node's host:port for clients that cannot reach Addr.
 	External string `yaml:"external"`
@@ -106,7 +106,8 @@ type Bucket struct {
 	Name     string `yaml:"name"`
 	VBuckets int    `yaml:"vbuckets"`
 	// Replicas is nil if the file omits the key. In that case a new bucket is created with
-	// [DefaultReplicas], and an existing bucket is accepted with whatever number of replicas it has.
+	// [DefaultReplicas], and an existing bucket is accepted with whatever number of replicas it
+	// has.
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`

@@ -15,8 +15,8 @@ type Monitoring struct {
 	// read the metrics.
 	TokenFile string      `yaml:"token_file"`
 	TLS       *ControlTLS `yaml:"tls"`
-	// Anywhere allows the address in Listen to be reachable from other machines even if TokenFile or
-	// TLS isn't set.
+	// Anywhere allows the address in Listen to be reachable from other machines even if TokenFile
+	// or TLS isn't set.
 	Anywhere bool `yaml:"anywhere"`
 }
 

@@ -102,8 +102,8 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
 		// The daemon's reserve would take more than half of the descriptors, and leave too few for
-		// connections. But the daemon discards max_connections if that limit plus its reserve exceeds
-		// the available descriptors.
+		// connections. But the daemon discards max_connections if that limit plus its reserve
+		// exceeds the available descriptors.
 		//
 		// To get past that check, choose a max_connections so large that the sum overflows, and set
 		// system_connections just below it. Clients get the difference between the two, so they are

@@ -34,12 +34,12 @@ import (
 // agree. Release 0.6 doesn't know the field: when it writes the file, it drops the gate and opens
 // all buckets.
 type gate struct {
-	// Start is a random ID that is generated whenever the engine starts and its buckets are closed to
-	// applications. A different value shows that the engine has restarted.
+	// Start is a random ID that is generated whenever the engine starts and its buckets are closed
+	// to applications. A different value shows that the engine has restarted.
 	Start string `json:"start,omitempty"`
 	// Closed lists the buckets that applications may not select. These buckets existed before the
-	// engine's latest start, and haven't begun to admit clients since. Open lists the engine's other
-	// buckets.
+	// engine's latest start, and haven't begun to admit clients since. Open lists the engine's
+	// other buckets.
 	Closed []string `json:"closed,omitempty"`
 	Open   []string `json:"open,omitempty"`
 }
@@ -119,9 +119,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	// Read the gate from its file after connecting to the engine, but before querying it. Each start
-	// of the engine writes a new gate, and a restart breaks the connection. So if the queries below
-	// succeed, their answers come from the same run of the engine as this gate.
+	// Read the gate from its file after connecting to the engine, but before querying it. Each
+	// start of the engine writes a new gate, and a restart breaks the connection. So if the queries
+	// below succeed, their answers come from the same run of the engine as this gate.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}

@@ -25,8 +25,8 @@ const (
 	// because a restarted daemon can't serve TLS until the Keeper has sent it the certificate.
 	keepInterval  = time.Second
 	retryInterval = 200 * time.Millisecond
-	// refusedInterval is how long to wait before trying again after the daemon has refused an update.
-	// It is long because each attempt hashes passwords, which is expensive.
+	// refusedInterval is how long to wait before trying again after the daemon has refused an
+	// update. It is long because each attempt hashes passwords, which is expensive.
 	refusedInterval = 5 * time.Second
 	// updateTimeout bounds one update of the daemon.
 	updateTimeout = 30 * time.Second
@@ -69,8 +69,8 @@ type Keeper struct {
 	// connection to the daemon ends.
 	applied    [sha256.Size]byte
 	usersKnown bool
-	// The field gate caches the record of which buckets the daemon has closed to applications. It is
-	// nil if that record has to be read from its file, as after a new connection or a change.
+	// The field gate caches the record of which buckets the daemon has closed to applications. It
+	// is nil if that record has to be read from its file, as after a new connection or a change.
 	gate *gate
 }
 

@@ -39,8 +39,8 @@ type Demo struct {
 	armed   time.Time
 	corpus  *workload.Corpus
 	clients []*kvclient.Client
-	// acked is the path of the file in which [Demo.Held] has listed the acknowledged documents, or ""
-	// if there is no such file.
+	// acked is the path of the file in which [Demo.Held] has listed the acknowledged documents, or
+	// "" if there is no such file.
 	acked string
 	// activity is the current step, for errors.
 	activity string

@@ -43,7 +43,8 @@ type observations struct {
 	repaired    bool
 	janitorRuns int
 
-	// The field writers holds the error of the first workload writer that failed, or nil if none did.
+	// The field writers holds the error of the first workload writer that failed, or nil if none
+	// did.
 	writers error
 	acked   int
 	// documents and replicas report whether the document check and the replica check ran to

@@ -52,8 +52,8 @@ type replacement struct {
 	steppedDown bool
 	// restarts is the number of replication restarts that the agents have counted.
 	restarts int
-	// The field leaders names the managers that led before and after the fault. The field leaderless
-	// is how long the cluster had no leader in between.
+	// The field leaders names the managers that led before and after the fault. The field
+	// leaderless is how long the cluster had no leader in between.
 	leaders    []string
 	leaderless time.Duration
 }

@@ -72,8 +72,8 @@ type Fault struct {
 	Leaders      []string `json:"leaders"`
 	LeaderlessMS *Decimal `json:"leaderless_ms"`
 	// TwoActives counts the vbuckets that were active on two nodes at once at some time. The demo
-	// only watches for that if the fault kills or freezes an agent or a manager; otherwise the count
-	// is 0.
+	// only watches for that if the fault kills or freezes an agent or a manager; otherwise the
+	// count is 0.
 	TwoActives int `json:"two_actives"`
 }
 

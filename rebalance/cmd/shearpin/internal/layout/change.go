@@ -20,8 +20,8 @@ import (
 // If the operator alters the cluster again before the script has finished, the new work is added to
 // the same Change. The next script then does both the old and the new work.
 type Change struct {
-	// ID identifies the latest script that was generated for this change. Each script checks that its
-	// own ID is still the one in cluster.json, so an earlier script refuses to run.
+	// ID identifies the latest script that was generated for this change. Each script checks that
+	// its own ID is still the one in cluster.json, so an earlier script refuses to run.
 	ID      string    `json:"id"`
 	Leaving []Leaving `json:"leaving,omitempty"`
 	// Joining names the hosts that get a node, and Promoted those that get a manager.

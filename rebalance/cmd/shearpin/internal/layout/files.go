@@ -59,8 +59,8 @@ const (
 	// the last step's script has finished.
 	Replacement = "replacement"
 	// NextCAs is the folder that holds the new CAs and their keys at first. The switch step moves
-	// them into the private folder, in place of the old CAs. Until that step, certificates are still
-	// issued by the old CAs.
+	// them into the private folder, in place of the old CAs. Until that step, certificates are
+	// still issued by the old CAs.
 	NextCAs = Replacement + "/next"
 	// BothCAs is the folder with the CA files that the trust step installs on the machines. They
 	// contain both the old and the new CAs. NewCAs is the folder with the files that the drop step

@@ -17,9 +17,9 @@ import (
 // history, either there or in the folder.
 const (
 	History = "history"
-	// Rebuilt is a marker file. It means that the private folder was lost, and has been rebuilt from
-	// the machines' files. A rebuilt folder lacks the history, so a plan copies the machines' history
-	// into it instead of rejecting it as outdated.
+	// Rebuilt is a marker file. It means that the private folder was lost, and has been rebuilt
+	// from the machines' files. A rebuilt folder lacks the history, so a plan copies the machines'
+	// history into it instead of rejecting it as outdated.
 	Rebuilt = "rebuilt"
 	// Outgoing contains the files that a plan is sending to the machines.
 	Outgoing = "outgoing"

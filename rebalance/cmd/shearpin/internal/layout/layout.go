@@ -47,15 +47,15 @@ type Cluster struct {
 	// cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
 	// HandsOver means that the managers are configured to fail a node over gracefully before its
-	// engine stops cleanly, which is called a handover. The field was added in 0.9. Like AddsBack, it
-	// is false in folders from earlier releases.
+	// engine stops cleanly, which is called a handover. The field was added in 0.9. Like AddsBack,
+	// it is false in folders from earlier releases.
 	HandsOver bool `json:"hands_over,omitempty"`
 
 	// Change is the latest change other than simply adding nodes, or nil.
 	Change *Change `json:"change,omitempty"`
 
-	// The field stored is true if the cluster was read from an existing folder. The field unfinished
-	// is true if the script that applies Change to the machines has not run to its end.
+	// The field stored is true if the cluster was read from an existing folder. The field
+	// unfinished is true if the script that applies Change to the machines has not run to its end.
 	stored, unfinished bool
 	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
 	recovering bool
@@ -72,8 +72,8 @@ type Request struct {
 	Resumes bool
 	// Extends is the command line of the unfinished change, if this command adds work to it.
 	Extends string
-	// Follows is the command line of the previous change, which has finished. It is only set if this
-	// command begins a new change.
+	// Follows is the command line of the previous change, which has finished. It is only set if
+	// this command begins a new change.
 	Follows string
 	// PresumedDown lists the hosts that this command retires in the middle of another, unfinished
 	// change. That is only allowed for hosts that are down, so the plan checks that they are.
@@ -98,8 +98,8 @@ const (
 	// SystemPort.
 	//
 	// A folder in format 1 is left in that format for as long as possible, so that the release that
-	// created the folder can still use it. It is only converted when the cluster gets Addresses or a
-	// Change, because those fields require format 3.
+	// created the folder can still use it. It is only converted when the cluster gets Addresses or
+	// a Change, because those fields require format 3.
 	format = 3
 )
 

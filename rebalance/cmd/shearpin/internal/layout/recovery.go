@@ -26,9 +26,9 @@ type Recovery struct {
 	// Rekeyed means that the engines' new password and etcd's new CA have been generated in the
 	// operator's folder, so they must not be generated again.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is the number of hosts that were in [Change].Leaving when the recovery began. The recovery
-	// itself removes the nodes of those hosts from the cluster. If the operator retires more hosts
-	// later, their nodes have to be retired in the usual way.
+	// Lost is the number of hosts that were in [Change].Leaving when the recovery began. The
+	// recovery itself removes the nodes of those hosts from the cluster. If the operator retires
+	// more hosts later, their nodes have to be retired in the usual way.
 	Lost int `json:"lost,omitempty"`
 }
 

@@ -34,9 +34,9 @@ type Writer struct {
 
 	mu    sync.Mutex
 	lines [][]byte
-	// The field queued is the total size of w.lines, in bytes. The field taken counts the lines that
-	// have been taken from the queue to be written. The field dropped counts the lines that were
-	// discarded since the last call of w.report.
+	// The field queued is the total size of w.lines, in bytes. The field taken counts the lines
+	// that have been taken from the queue to be written. The field dropped counts the lines that
+	// were discarded since the last call of w.report.
 	queued, taken, dropped int
 	// drained is closed when the background goroutine has emptied the queue and exits. It is nil
 	// while that goroutine isn't running.

@@ -20,8 +20,8 @@ const (
 // History keeps the figures for the page's graphs. It records even while nobody is viewing the
 // page, because people open it after an incident.
 type History struct {
-	// changed is signalled when an event may have changed the numbers of vbuckets that lack an active
-	// or a replica. [History.Record] then fetches the status and counts them again.
+	// changed is signalled when an event may have changed the numbers of vbuckets that lack an
+	// active or a replica. [History.Record] then fetches the status and counts them again.
 	changed chan struct{}
 
 	mu      sync.Mutex

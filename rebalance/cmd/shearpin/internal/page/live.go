@@ -109,9 +109,9 @@ func (l *Live) enter(ctx context.Context) *session {
 		s := &session{board: newBoard(), end: end}
 		var log notableEvents
 		var broken brokenLinks
-		// Poll the status, the replications and the supervision tree in separate goroutines. The last
-		// two have to wait for the agents. If an agent hangs, they must not delay the status, which is
-		// what shows that the agent is gone.
+		// Poll the status, the replications and the supervision tree in separate goroutines. The
+		// last two have to wait for the agents. If an agent hangs, they must not delay the status,
+		// which is what shows that the agent is gone.
 		s.polls.Go(func() {
 			poll(ctx, statusInterval, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.latest()) })
 		})

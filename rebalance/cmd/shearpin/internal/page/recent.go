@@ -19,8 +19,8 @@ type Recent struct {
 	mu     sync.Mutex
 	moving map[vbucket]*move
 	moved  []*move
-	// The field over is true once the rebalance has ended. The moves of a failed rebalance may still
-	// send events after that, and those events must not add new moves to the list.
+	// The field over is true once the rebalance has ended. The moves of a failed rebalance may
+	// still send events after that, and those events must not add new moves to the list.
 	over    bool
 	crashes []dcp.ReplicationCrashed
 }

@@ -127,8 +127,8 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return nil, err
 		}
-		// If the engine's map has another number of vbuckets than we have recorded, the engine's bucket
-		// is newer than the stored one. Use the engine's number.
+		// If the engine's map has another number of vbuckets than we have recorded, the engine's
+		// bucket is newer than the stored one. Use the engine's number.
 		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}

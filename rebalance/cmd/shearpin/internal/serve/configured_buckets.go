@@ -109,9 +109,9 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// A request that names no buckets is refused if no bucket exists yet. The exception is a request
-	// that says which nodes to keep or remove, because it may remove the very node that keeps the
-	// buckets from being created.
+	// A request that names no buckets is refused if no bucket exists yet. The exception is a
+	// request that says which nodes to keep or remove, because it may remove the very node that
+	// keeps the buckets from being created.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {

@@ -12,8 +12,8 @@ import (
 // roster lists the running managers. It also has what is needed to decide which of them belong to
 // the cluster, such as the URLs in the configuration.
 type roster struct {
-	// leader is the profile of this manager. leaderURL is this manager's URL in the field listed, or
-	// "" if it has none there.
+	// leader is the profile of this manager. leaderURL is this manager's URL in the field listed,
+	// or "" if it has none there.
 	leader    etcd.Profile
 	leaderURL string
 	// listed holds the URLs of the managers that the configuration names.

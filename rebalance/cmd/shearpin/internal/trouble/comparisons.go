@@ -40,8 +40,8 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 type cure struct {
 	keep, outside string
 	// holders names the nodes that have the vbucket's copies. It is only set if the operator has to
-	// choose whose copy to keep. One recommended command covers several vbuckets, and the chosen node
-	// needs a copy of each of them. So vbuckets with different holders need separate commands.
+	// choose whose copy to keep. One recommended command covers several vbuckets, and the chosen
+	// node needs a copy of each of them. So vbuckets with different holders need separate commands.
 	holders string
 }
 

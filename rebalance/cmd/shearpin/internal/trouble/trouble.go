@@ -304,9 +304,9 @@ func (r *Report) rebalance(s cluster.Status) {
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// If the last rebalance failed to take some nodes out, the advice must name them again. Otherwise
-	// the new rebalance would give them vbuckets. That doesn't apply after a graceful failover: if
-	// its nodes are active members now, an operator has added them back.
+	// If the last rebalance failed to take some nodes out, the advice must name them again.
+	// Otherwise the new rebalance would give them vbuckets. That doesn't apply after a graceful
+	// failover: if its nodes are active members now, an operator has added them back.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

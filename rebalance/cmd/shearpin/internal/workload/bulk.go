@@ -80,8 +80,8 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 // byVBucket lists the numbers of all documents, grouped by vbucket. With millions of documents that
 // takes seconds.
 func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
-	// Adjacent vbuckets often have the same active node. To spread the load over the nodes, order the
-	// vbuckets so that each is followed by a distant one.
+	// Adjacent vbuckets often have the same active node. To spread the load over the nodes, order
+	// the vbuckets so that each is followed by a distant one.
 	const jump = 619
 	place := func(doc int) int { return int(vbmap.VBucketOf(c.Content.Key(doc), vbuckets)) * jump % vbuckets }
 	next := make([]int32, vbuckets+1) // where the next document of each place goes

@@ -20,9 +20,9 @@ import (
 
 // authority is one of a cluster's CAs.
 type authority struct {
-	// The field folder is the directory that holds the CA's key and the certificates that the CA has
-	// issued, relative to the private folder. The field file is the name under which the CA's own
-	// certificate is installed on the machines.
+	// The field folder is the directory that holds the CA's key and the certificates that the CA
+	// has issued, relative to the private folder. The field file is the name under which the CA's
+	// own certificate is installed on the machines.
 	folder, file string
 }
 
@@ -203,9 +203,9 @@ func Install(c *layout.Cluster, dir string) error {
 				return err
 			}
 		}
-		// Make the deletions durable. folder.Write never overwrites a host's key file. So if an old key
-		// reappeared after a power cut, it would stay in place next to a new certificate that it
-		// doesn't match.
+		// Make the deletions durable. folder.Write never overwrites a host's key file. So if an old
+		// key reappeared after a power cut, it would stay in place next to a new certificate that
+		// it doesn't match.
 		if err := atomicfile.SyncDir(filepath.Join(dir, h.Name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

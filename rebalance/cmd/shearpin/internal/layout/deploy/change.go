@@ -131,8 +131,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
 	// Ask the manager whether it could retire the nodes, but only on the first attempt at this
-	// change. By a later attempt, the names of the retired nodes may already belong to the new nodes
-	// that replace them. Release 0.6 has no --check flag, so the check is skipped there.
+	// change. By a later attempt, the names of the retired nodes may already belong to the new
+	// nodes that replace them. Release 0.6 has no --check flag, so the check is skipped there.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old,

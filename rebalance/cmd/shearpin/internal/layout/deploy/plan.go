@@ -73,8 +73,8 @@ type Condition struct {
 	Command
 
 	// Name describes the condition in the list of steps that the operator sees. If it is empty, the
-	// condition isn't shown. That suits conditions that only exist so that an interrupted plan can be
-	// run again.
+	// condition isn't shown. That suits conditions that only exist so that an interrupted plan can
+	// be run again.
 	Name string
 }
 
@@ -84,20 +84,20 @@ type Command struct {
 	// or "" for the operator's own machine.
 	//
 	// On a cluster's machine, the command runs as root in /etc/shearpin, and may call the shell
-	// functions in this package's directory machine/. On the operator's machine, it may call those in
-	// operator/.
+	// functions in this package's directory machine/. On the operator's machine, it may call those
+	// in operator/.
 	On, Run string
 	// Files is the path of a folder on the operator's machine, quoted for the shell. If it is set,
 	// the folder is copied to a temporary directory on the target machine, whose path the command
 	// finds in the shell variable $files.
 	Files string
-	// Heir is the name of a joining host whose folder is copied to the target machine, as with Files.
-	// The configurations in the copy are first merged with the settings of a running machine, which
-	// [Planner.chooseDonor] has picked.
+	// Heir is the name of a joining host whose folder is copied to the target machine, as with
+	// Files. The configurations in the copy are first merged with the settings of a running
+	// machine, which [Planner.chooseDonor] has picked.
 	Heir string
 	// Input lists commands whose output is piped into this command. Their own failures go unnoticed
-	// in the pipeline, so this command must fail if its input is incomplete. Input can't be used in a
-	// condition, with [anyManager], or together with Files.
+	// in the pipeline, so this command must fail if its input is incomplete. Input can't be used in
+	// a condition, with [anyManager], or together with Files.
 	Input []Command
 }
 

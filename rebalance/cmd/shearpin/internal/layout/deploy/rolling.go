@@ -195,8 +195,8 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	}
 	end := pl.clearMarks() + "; echo All machines are done."
 	// A forced upgrade may have installed a release that can't read the store, in which case no
-	// manager leads. So skip the steps that need a leader: the final wait, and clearing the manager's
-	// record of the restart.
+	// manager leads. So skip the steps that need a leader: the final wait, and clearing the
+	// manager's record of the restart.
 	if !r.Force {
 		// In this last wait, ignore problems that keep new clients from working. If the restart or
 		// upgrade hasn't cured such a problem, the plan could otherwise never finish.
@@ -266,9 +266,10 @@ func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
-		// If nodes already have problems, don't wait until new clients can work. An upgrade restarts no
-		// engine, so it can't make things worse for clients. Waiting could also block an upgrade that
-		// is meant to roll back a faulty release.
+		// A cluster normally only counts as settled if new clients can connect to every node. If
+		// some nodes had problems before the upgrade began, leave that condition out. An upgrade
+		// restarts no engine, so it can't make things worse for clients, and the condition could
+		// block an upgrade that is meant to roll back a faulty release.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}
@@ -310,8 +311,8 @@ func (r *roller) restart(h layout.Host) {
 	} else {
 		r.add(h.Name+": restart the engine", locally(r.set(h, restarted), "'skip_handover; systemctl restart shearpin-engine'"), before)
 	}
-	// Add the node back even after a restart in place. The plan hasn't failed the node over then, but
-	// the manager may have done so automatically while the engine was down.
+	// Add the node back even after a restart in place. The plan hasn't failed the node over then,
+	// but the manager may have done so automatically while the engine was down.
 	r.add(h.Name+": add it back", locally(r.addBack(h)), after)
 	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begunMarker(h))+";", r.set(h, done)), after)
 }

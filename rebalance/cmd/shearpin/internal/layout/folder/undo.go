@@ -23,9 +23,9 @@ const undo = "undo"
 type Snapshot string
 
 const (
-	// BeforeCommand is the folder as it was before the current command. If this snapshot still exists
-	// when the command ends, no machine has been changed, and the command restores the snapshot. If
-	// the command is killed, the next command restores it.
+	// BeforeCommand is the folder as it was before the current command. If this snapshot still
+	// exists when the command ends, no machine has been changed, and the command restores the
+	// snapshot. If the command is killed, the next command restores it.
 	BeforeCommand Snapshot = "command.tar"
 	// BeforeScripts is the folder as it was before a command that printed its script instead of
 	// running it. The snapshot exists until a script begins to change machines. If several scripts

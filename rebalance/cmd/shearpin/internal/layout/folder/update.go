@@ -134,10 +134,10 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// If the histories have diverged, other machines know of changes that the chosen machine doesn't.
-	// Those changes are discarded, but their lines are added to the history, or the folder would
-	// still count as outdated. Put them at the start, because the last line determines whether a
-	// change is unfinished.
+	// If the histories have diverged, other machines know of changes that the chosen machine
+	// doesn't. Those changes are discarded, but their lines are added to the history, or the folder
+	// would still count as outdated. Put them at the start, because the last line determines
+	// whether a change is unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)
