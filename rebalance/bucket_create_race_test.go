@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -84,14 +83,16 @@ func duringCreation(
 	})
 }
 
-// slowBucketStore takes a second for each write of the bucket "orders", and calls writing first.
+// slowBucketStore takes a second for each write of the document of the bucket "orders", and calls
+// writing first. It must not delay the bucket's other records. One of them is written under a
+// mutex, and virtual time stands still while a goroutine waits for a mutex.
 type slowBucketStore struct {
 	store.Store
 	writing func()
 }
 
 func (s *slowBucketStore) CompareAndSet(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
-	if strings.HasSuffix(key, "/orders") {
+	if key == "buckets/orders" {
 		s.writing()
 		if err := after(ctx, time.Second); err != nil {
 			return 0, err
