@@ -120,7 +120,7 @@ type Incident struct {
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// ToDo describes what an operator still has to do. It is empty if the incident is over.
+	// The field ToDo says what an operator still has to do. It is empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 

@@ -206,8 +206,8 @@ func (e *Eraser) next(bucket, node string) *store.Erasure {
 	return new(e.left[i])
 }
 
-// The method On carries out the flushes and deletions of a bucket that are still pending on one
-// node. If it fails with an *[Error], the next call continues where this one has stopped.
+// On takes a bucket and a node, and carries out the flushes and deletions that are still pending
+// there. If it fails with an *[Error], the next call continues where this one has stopped.
 func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	if e.next(bucket, node) == nil {
 		return nil
