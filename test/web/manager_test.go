@@ -70,7 +70,7 @@ type testManager struct {
 	api     *client.Client
 }
 
-func newTestManager(t *testing.T, name string) *testManager {
+func newTestManager(t *testing.T, name string, changes ...func(*kvnode.Options)) *testManager {
 	t.Helper()
 	m := &testManager{
 		T: t, dir: t.TempDir(), plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}),
@@ -78,7 +78,7 @@ func newTestManager(t *testing.T, name string) *testManager {
 	}
 	m.faults = fault.NewScript(1)
 	for i := range 4 {
-		m.startNode(fmt.Sprintf("n%d", i))
+		m.startNode(fmt.Sprintf("n%d", i), changes...)
 	}
 	m.open(name)
 
@@ -102,10 +102,13 @@ func (m *testManager) open(name string) {
 	}, testTimeout, often)
 }
 
-func (m *testManager) startNode(name string) cluster.Node {
+func (m *testManager) startNode(name string, changes ...func(*kvnode.Options)) cluster.Node {
 	options := kvnode.Options{Name: name, Hooks: m.plan.For(name)}
 	if name == "n1" {
 		options.Faults = m.faults
+	}
+	for _, change := range changes {
+		change(&options)
 	}
 	node, err := kvnode.Start(options)
 	require.NoError(m, err)

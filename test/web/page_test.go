@@ -166,7 +166,7 @@ func TestPageShowsAdviceForDeadNode(t *testing.T) {
 }
 
 func TestThePageShowsThatClientsCannotWorkAndThatANodeDoesNotPersist(t *testing.T) {
-	m := newTestManager(t, "shop")
+	m := newTestManager(t, "shop", func(o *kvnode.Options) { o.Dir, o.DiskNoSync = t.TempDir(), true })
 	p := m.page(adminToken)
 	engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: "n0", Addr: m.nodes[0].Addr()}, "orders")
 	require.NoError(t, err)
