@@ -36,7 +36,8 @@ func TestEachAlertLinksToTheManual(t *testing.T) {
 	for _, alert := range strings.Split(read(t, alerts), "- alert:")[1:] {
 		found := link.FindStringSubmatch(alert)
 		require.NotNil(t, found, alert)
-		assert.Regexp(t, `(?im)^#+ `+strings.ReplaceAll(found[2], "-", " ")+`\??$`, read(t, top+found[1]), alert)
+		page := strings.ReplaceAll(read(t, top+found[1]), "'", "") // anchors leave apostrophes out
+		assert.Regexp(t, `(?im)^#+ `+strings.ReplaceAll(found[2], "-", " ")+`\??$`, page, alert)
 	}
 }
 
