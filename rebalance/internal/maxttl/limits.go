@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	// Unlimited is the effective limit of a collection whose documents may live for ever.
+	// Unlimited is the value that [Limits.Effective] returns for a collection that has no maximum
+	// TTL, so that its documents may live for ever.
 	Unlimited int64 = math.MaxInt64
-	// The constant inherited stands in for the own limit of a collection that has no limit of its
-	// own, and so uses the bucket's limit.
+	// The value inherited is used in place of a maximum TTL if a collection doesn't set one. The
+	// bucket's maximum TTL then applies to that collection.
 	inherited = -1
 
 	// defaultCollection is the ID of the default collection.
@@ -29,9 +30,9 @@ const (
 type Limits struct {
 	// Bucket is the bucket's limit, or 0 if the bucket has none.
 	Bucket int64 `json:"bucket,omitempty"`
-	// Collections has the own limits of collections, by collection ID. An own limit overrides the
-	// bucket's limit, and the value 0 exempts the collection from any limit. A collection without
-	// an entry inherits the bucket's limit.
+	// Collections maps a collection's ID to the maximum TTL that is set on that collection, which
+	// overrides the bucket's. The value 0 exempts the collection from any maximum TTL. A collection
+	// without an entry inherits the bucket's.
 	Collections map[uint32]int64 `json:"collections,omitempty"`
 	// exists is the set of the IDs of all the bucket's collections. Only [Parse] fills it, and it
 	// is not stored. If it is nil, the collections are unknown, and [Limits.has] assumes that every
@@ -100,8 +101,8 @@ func (l Limits) resolve(own int64) int64 {
 
 func (l Limits) has(collection uint32) bool { return l.exists == nil || l.exists[collection] }
 
-// Modified returns the IDs of the collections whose own limit differs between l and next, sorted.
-// It leaves out collections that exist in only one of the two.
+// Modified compares two sets of limits, and returns the sorted IDs of the collections whose maximum
+// TTL setting has changed. It ignores collections that were created or dropped in between.
 func (l Limits) Modified(next Limits) []uint32 {
 	ids := slices.AppendSeq(slices.Collect(maps.Keys(l.Collections)), maps.Keys(next.Collections))
 	ids = slices.DeleteFunc(ids, func(id uint32) bool { return !l.has(id) || !next.has(id) || l.own(id) == next.own(id) })
@@ -135,9 +136,12 @@ func (l Limits) ExceedCopy(vb uint16, stats map[string]string) bool {
 	return false
 }
 
-// inNewCopy returns the lowest limit that a new copy applies to a collection while the copy is
-// being built. For the default collection, the copy applies the bucket's limit until the
-// collection's own limit arrives in the stream.
+// inNewCopy returns the lowest maximum TTL that a node applies to a collection while it builds a
+// new copy of a vbucket.
+//
+// That is normally just the collection's effective maximum TTL. The exception is the default
+// collection: a new copy applies the bucket's maximum TTL to it at first, until the collection's
+// own setting arrives over DCP.
 func (l Limits) inNewCopy(collection uint32) int64 {
 	if collection == defaultCollection {
 		return min(l.Effective(collection), l.resolve(inherited))

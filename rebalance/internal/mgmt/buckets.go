@@ -27,7 +27,7 @@ type bucketInfo struct {
 		Total   uint64 `json:"ram"`
 		PerNode uint64 `json:"rawRAM"`
 	} `json:"quota"`
-	// Stats only counts the nodes that answer.
+	// Stats is summed over the bucket's nodes. Nodes that don't answer are left out.
 	Stats struct {
 		Memory uint64 `json:"memUsed"`
 	} `json:"basicStats"`

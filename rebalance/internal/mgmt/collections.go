@@ -22,8 +22,9 @@ type Collections interface {
 	// Change is like [collections.Change], and takes [collections.ChangeTimeout] at most. An edit
 	// that changes nothing sends the manifest to the nodes that lack it.
 	Change(ctx context.Context, bucket string, by Author, edit collections.Edit) (uid uint64, err error)
-	// MayChange checks that the user, who may read the bucket, may also change its collections. It
-	// fails with [ErrNoAccess], or another error if no node could check.
+	// MayChange checks that a user is allowed to change the bucket's collections. The caller has
+	// already checked that the user may read the bucket. MayChange fails with [ErrNoAccess] if the
+	// user lacks the permission, and with another error if no node could perform the check.
 	MayChange(ctx context.Context, user, password, bucket string, by Author) error
 }
 
@@ -31,7 +32,7 @@ type Collections interface {
 type Author int
 
 const (
-	// Application is an SDK or an operator.
+	// Application is the author of ordinary changes, which an SDK or an operator requests.
 	Application Author = iota
 	// Restore is the author of changes that restore a backup. It may use the names that are
 	// reserved for the system, and isn't bound by the rules for maximum TTLs. Because of those
@@ -98,7 +99,8 @@ func (s *Server) withQueueing(answer func(w http.ResponseWriter, r *http.Request
 	}
 }
 
-// change is [Collections.Change] for a request whose body has been read.
+// change applies an edit with [Collections.Change], and extends the connection's deadlines so that
+// they don't expire meanwhile. The request's body must have been read already.
 func (s *Server) change(w http.ResponseWriter, r *http.Request, by Author, edit collections.Edit) (uid uint64, err error) {
 	controller := http.NewResponseController(w) // the server's own deadlines would end the wait
 	end := time.Now().Add(collections.ChangeTimeout + writeLimit)
@@ -176,8 +178,8 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 	switch refused, isRefused := errors.AsType[*collections.RefusedError](err); {
 	case isRefused:
 		statuses := map[collections.Kind]int{collections.Missing: http.StatusNotFound, collections.Temporary: http.StatusServiceUnavailable}
-		// No line feed may follow: the Java SDK matches the whole body against patterns for a
-		// single line.
+		// The body must not end with a newline, because the Java SDK matches the whole body against
+		// single-line regular expressions.
 		text, _ := json.Marshal(map[string]map[string]string{"errors": {cmp.Or(refused.Field, "_"): refused.Reason}}) //nolint:errchkjson // it is text
 		setJSON(w)
 		w.WriteHeader(cmp.Or(statuses[refused.Kind], http.StatusBadRequest))

@@ -25,7 +25,8 @@ func restoreEdit(w http.ResponseWriter, r *http.Request) (collections.Edit, erro
 	}, err
 }
 
-// formEdit reads the form of an SDK's request.
+// formEdit returns a parser for requests from SDKs, which send their parameters as an HTML form.
+// The parser reads the form, and returns a [collections.Edit] that calls the given function.
 func formEdit(edit func(*http.Request, *collections.Manifest) error) func(http.ResponseWriter, *http.Request) (collections.Edit, error) {
 	return func(w http.ResponseWriter, r *http.Request) (collections.Edit, error) {
 		r.Body = http.MaxBytesReader(w, r.Body, maxForm)
@@ -33,8 +34,9 @@ func formEdit(edit func(*http.Request, *collections.Manifest) error) func(http.R
 	}
 }
 
-// pathName returns the name of the scope or collection in a request's path. A dot in the scope's
-// name is replaced, so that the scope's name can't be taken for SCOPE.COLLECTION.
+// pathName returns the name of the scope or collection that a request's URL refers to, as SCOPE or
+// SCOPE.COLLECTION. Any dot within the scope's name is replaced with a slash. Otherwise a request
+// for the scope "a.b" would be mistaken for one for the collection b in the scope a.
 func pathName(r *http.Request) string {
 	name := strings.ReplaceAll(r.PathValue("scope"), ".", "/")
 	if own := r.PathValue("collection"); own != "" {

@@ -19,8 +19,9 @@ const (
 	// maxUnverified is the maximum number of requests whose login hasn't been verified yet. The
 	// remaining request slots are reserved for users that have logged in.
 	maxUnverified = maxRequests / 2
-	// refusalDelay is how long a request with a wrong password keeps its slots under maxChecks and
-	// maxUnverified, to slow down guessing.
+	// refusalDelay is how long the server waits before it rejects a wrong password. The request still
+	// counts against maxChecks and maxUnverified during that wait, which slows down attempts to guess
+	// passwords.
 	refusalDelay = time.Second
 	// loginLifetime is how long a successful login is cached, maxLogins the size of the cache.
 	loginLifetime = time.Minute
@@ -60,8 +61,8 @@ func (s *Server) ForgetLogins() { s.logins.generation.Add(1) }
 // errTooManyLogins means that there are too many concurrent logins.
 var errTooManyLogins = errors.New("too many logins at the same time")
 
-// check is [Source.Login] with a cache. A login that isn't cached needs a slot in the argument
-// room, which is a semaphore.
+// check verifies a login. It tries the cache first, and calls [Source.Login] on a miss. A miss must
+// first acquire the given semaphore, and fails with errTooManyLogins if the semaphore is full.
 func (l *logins) check(ctx context.Context, room chan struct{}, user, password, bucket string) error {
 	key := l.digest(user, password, bucket)
 	if l.contains(key) {

@@ -181,8 +181,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	return s.admitWithin(s.logins.unverified, w, r, bucket)
 }
 
-// admitWithin is like admit. An unverified login needs a slot in the argument room, which is a
-// semaphore.
+// admitWithin is like admit, but lets the caller choose the semaphore that limits how many requests
+// may be waiting for their login to be checked.
 func (s *Server) admitWithin(room chan struct{}, w http.ResponseWriter, r *http.Request, bucket string) bool {
 	user, password, _ := r.BasicAuth()
 	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)
@@ -235,10 +235,11 @@ func (s *Server) withAdmission(answer func(ctx context.Context, w http.ResponseW
 	}
 }
 
-// finder returns the JSON about a bucket or, for an empty name, about the nodes.
+// finder is a function that returns a JSON description of a bucket. If the bucket's name is empty,
+// it describes the cluster's nodes instead.
 type finder func(ctx context.Context, bucket string) ([]byte, error)
 
-// answer sends the result of find for a bucket, or for the nodes.
+// answer calls the given [finder], and sends its result, or its error, as the HTTP response.
 func (s *Server) answer(ctx context.Context, w http.ResponseWriter, bucket string, find finder) {
 	text, err := find(ctx, bucket)
 	switch {
@@ -260,15 +261,15 @@ func (s *Server) answer(ctx context.Context, w http.ResponseWriter, bucket strin
 type feed struct {
 	followers int
 	end       context.CancelFunc
-	// text is the newest configuration; nil before the first. fresh is closed when there is a newer
-	// one, or when the feed ends.
+	// text is the bucket's latest configuration, or nil until one has been read. Followers wait on
+	// the channel fresh, which is closed when the configuration changes or the feed ends.
 	text  []byte
 	fresh chan struct{}
 	ended bool
 }
 
-// feedInterval is the minimum interval between two maps in a feed: moves produce many maps, and
-// only the latest matters.
+// feedInterval is the minimum time between two configurations that are streamed to clients. A
+// rebalance changes the map very often, and clients only need the latest one.
 const feedInterval = 250 * time.Millisecond
 
 // stream sends the configuration of a bucket now and after each change, each followed
@@ -353,7 +354,9 @@ func (s *Server) unfollow(bucket string, f *feed) {
 	}
 }
 
-// feed reads changes until there are no more followers or a read fails. Clients then reconnect.
+// feed reads the bucket's configuration after each change, and passes it to the clients that are
+// streaming it. It runs until the last of those clients has left, or until a read fails. After a
+// failure their streams end, and the clients reconnect.
 func (s *Server) feed(ctx context.Context, bucket string, f *feed) {
 	defer s.update(bucket, f, nil)
 	changes, err := s.source.Watch(ctx, bucket)

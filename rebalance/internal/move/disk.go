@@ -28,25 +28,26 @@ type diskWait struct {
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
 	interval time.Duration
-	// received lists the nodes that are known to have received the changes up to the field seqno,
-	// at least in memory.
+	// received lists the nodes that are known to have received all changes up to that seqno. They may
+	// not have persisted them yet.
 	received []string
 }
 
-// seqnoToPersist returns the seqno that the move's copies must persist before the move continues.
-// The argument now has the old active's current seqnos. Normally the result is its high seqno.
+// seqnoToPersist returns the seqno that the move's copies must persist before the move continues,
+// given the old active's current seqnos. Normally that is the old active's high seqno.
 //
-// A lower seqno may be enough in a handover, which moves the actives off a node that is about to
-// stop. Its moves are swaps: they only reorder a chain. A handover moves one bucket after the
-// other, but the buckets share the disks. So its swaps only wait for the writes from before the
-// handover began, and one round of flushes then serves all buckets. That is as safe as if all the
-// swaps had begun their wait at that time, and had been queueing for their takeover ever since.
+// A handover, which moves the actives off a node that is about to stop, can use a lower seqno: the
+// high seqno from when the handover began. This saves time, because the buckets are handed over one
+// after the other, but share the disks. Once the disks have persisted everything from before the
+// handover, no bucket has to wait for them again. It is as safe as if all the moves had begun to
+// wait at the start of the handover, and had then been queueing for their takeover.
 //
-// A swap must still wait for all writes up to now in two cases:
+// The lower seqno is only used for swaps, which merely reorder a chain. Even a swap uses the
+// current high seqno in two cases:
 //   - Its vbucket has had a durable write since the handover began. The new chain didn't have to
 //     confirm that write.
-//   - One of the disks that it waits for hasn't been seen to persist anything lately: see
-//     [Mover.ShareWait]. Such a disk might persist the earlier seqno, and nothing after it.
+//   - One of its disks hasn't been seen to persist anything lately: see [Mover.ShareWait]. Such a
+//     disk might persist the lower seqno, and nothing after it.
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
@@ -67,9 +68,12 @@ func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string
 	m.earlier, m.flushing = earlier, flushing
 }
 
-// earlierOf returns the state that a move's old active had when the handover began, for
-// [Plan].earlier. It returns the zero value, so that the move waits for all writes, if any disk
-// that the move waits for hasn't been seen to persist changes.
+// earlierOf returns the value for [Plan].earlier: the state of the vbucket's active copy at the
+// start of the handover. With that state, the move only waits until the writes from before the
+// handover are on disk.
+//
+// That shortcut requires that all the move's disks have been seen working. If one hasn't, earlierOf
+// returns the zero value, which makes the move wait for all writes.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	if len(exclude(p.persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]
@@ -77,9 +81,9 @@ func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	return was
 }
 
-// Flushing compares two readings of a bucket's copies. The result flushing lists the nodes that
-// have persisted something in between. The result stalled lists the nodes that haven't, although
-// they had something to persist.
+// Flushing finds out whose disks are working, by comparing two snapshots of a bucket's copies. It
+// returns the nodes that have persisted something between the snapshots, and the nodes that have
+// persisted nothing although they had unpersisted changes. Idle nodes are in neither list.
 func Flushing(before, after map[string]workercmd.Copies) (flushing, stalled []string) {
 	for _, node := range slices.Sorted(maps.Keys(before)) {
 		hasAdvanced, wasBehind := false, false
@@ -102,15 +106,17 @@ func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
 		effects = append(effects, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: seqno}))
 	}
 	if m.inSet {
-		// The moves of a set all wait together anyway, so they are never parked.
+		// Skip the timer that detects a wait for the disks. Its purpose is to let other moves start in
+		// the meantime, but the moves of a [Set] all wait together anyway.
 		return effects
 	}
 	m.waits.disk = diskWait{seqno: seqno, interval: firstDiskCheck}
 	return append(effects, m.timer(DiskCheck, "", firstDiskCheck))
 }
 
-// checkDisks asks the copies how much they have received, unless they have yet to answer the last
-// such question.
+// checkDisks runs periodically while the move waits for its copies to persist a seqno. It asks
+// their nodes how much they have received, to find out whether only the disks are still behind. It
+// sends no new queries while earlier ones are unanswered.
 func (m *Machine) checkDisks() []Effect {
 	d := &m.waits.disk
 	if d.interval == 0 {
@@ -145,15 +151,14 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	return []Effect{AwaitsDisk{}}
 }
 
-// leavesDisksToBarrier reports whether the step "persist" may end as soon as the copies have
-// received the data, without waiting for their disks. That is allowed for a swap in a handover,
-// provided that the swap will wait for the disks again later, in its barrier. The swap then waits
-// for the disks once instead of twice.
+// leavesDisksToBarrier reports whether the move may skip the first of its two waits for the disks.
+// A move normally waits once in the step "persist", and again in the later step "barrier". In a
+// handover, a move that only reorders a chain ends the step "persist" as soon as the copies have
+// received the data, provided that its barrier is still to come.
 //
-// Skipping the first wait endangers no write, because the barrier waits for a later seqno on the
-// same disks. The only purpose of the first wait is to keep durable writes from being delayed by a
-// copy that is still persisting its backfill. Such a delay costs less than missing the handover's
-// deadline.
+// This endangers no write, because the barrier waits for a later seqno on the same disks. The first
+// wait only keeps durable writes from being delayed by a copy that is still persisting its
+// backfill, and such a delay costs less than missing the handover's deadline.
 func (m *Machine) leavesDisksToBarrier() bool {
 	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }

@@ -14,7 +14,8 @@ type Effect interface{ String() string }
 type (
 	// Began reports that a step has begun.
 	Began struct{ Step cluster.Step }
-	// Ask sends a command to a node's worker. The answer goes to [Machine.Answered].
+	// Ask tells the caller to send a command to a node's bucket worker, and to pass the reply to
+	// [Machine.Answered].
 	Ask struct {
 		ID      int
 		Node    string
@@ -47,10 +48,11 @@ type (
 	}
 	// BackfillDone reports that the new copies have their data, so that another backfill may start.
 	BackfillDone struct{}
-	// AwaitsDisk reports that the copies have received what the step waits for, but have yet to
-	// persist it.
+	// AwaitsDisk reports that the move is only waiting for disks: its copies have received all the
+	// changes that they must persist, but haven't written them yet.
 	AwaitsDisk struct{}
-	// Ready reports that the move waits for [Machine.Proceed]. It only follows an [AwaitsDisk].
+	// Ready reports that a move which has reported [AwaitsDisk] has finished waiting for its disks.
+	// The move now pauses until the caller calls [Machine.Proceed].
 	Ready struct{}
 	// SetTimer starts a timer, whose expiry is reported to [Machine.Fired]. It replaces any timer
 	// with the same kind and node.
@@ -112,8 +114,8 @@ const (
 	Poll
 	// Probe queries the progress of the nodes that a step is waiting for.
 	Probe
-	// DiskCheck queries whether the copies have received their data, so that the step is only
-	// waiting for disks.
+	// DiskCheck fires periodically while a move waits for its copies to persist changes. The move
+	// then checks whether the copies have at least received those changes.
 	DiskCheck
 	// Repeat retries a stream request that was refused.
 	Repeat
@@ -134,12 +136,12 @@ func (t Timer) String() string {
 type Failure struct {
 	Step cluster.Step
 	Why  Reason
-	// Node is the node with the copy concerned, or empty for the store.
+	// Node is the node on which the step has failed. It is empty if the store has failed.
 	Node string
-	// Detail is what the step waited for, how a copy differs, or what a producer said about a
-	// backfill.
+	// Detail describes the failure. Depending on its kind, it says what the step was waiting for, how
+	// a copy differs from the active, or what the producer reported about a backfill.
 	Detail string
-	// After is how long there was no progress.
+	// After is how long the step had made no progress when it failed.
 	After time.Duration
 	// Err is the error of the node or the store.
 	Err error
@@ -157,7 +159,8 @@ const (
 	Stuck
 	// StreamLost means that the stream from the old active to Node ended unexpectedly.
 	StreamLost
-	// NoBackfill means that the old active reports no backfill to Node.
+	// NoBackfill means that the move was waiting for a backfill to Node, but the old active reports
+	// that it is running none.
 	NoBackfill
 	// Different means that the copy on Node differs from the active.
 	Different

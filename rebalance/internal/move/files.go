@@ -20,11 +20,13 @@ import (
 // missing copies, and stream whatever data the copies lack. The janitor releases any leftover
 // snapshots.
 
-// MaxFileBytes is the size of the largest file that is copied. The source can't persist a vbucket
-// while it hashes its file, and a download of more than 2 GiB never ends.
+// MaxFileBytes limits the size of a vbucket's data file for copying it to another node. Larger
+// vbuckets are streamed over DCP instead, for two reasons. An engine can't persist a vbucket's
+// changes while it computes the checksum of its file, and an engine never finishes downloading a
+// file of more than 2 GiB.
 const MaxFileBytes = 512 << 20
 
-// download is the progress of one target.
+// download is the progress of one node that is downloading the vbucket's data file.
 type download struct {
 	// received is the node's count of downloaded bytes, from its last answer. It only serves as a
 	// sign of progress. bytes is the size of the files, once they have arrived.
@@ -33,7 +35,8 @@ type download struct {
 	reported bool
 }
 
-// beginFiles returns the first command of the step, if any node gets files.
+// beginFiles starts the step "files", in which new copies download the active's data file. It
+// returns the step's first command, or nil if no node is to download the file.
 func (m *Machine) beginFiles() []Effect {
 	if len(m.plan.Files) == 0 {
 		return nil
@@ -45,7 +48,8 @@ func (m *Machine) beginFiles() []Effect {
 	return []Effect{m.ask(m.plan.From, workercmd.ReleaseFiles{Token: m.token, VB: m.plan.VB, MaxBytes: MaxFileBytes})}
 }
 
-// handleFilesAnswer handles any answer in the step.
+// handleFilesAnswer handles a node's reply during the step "files", in which new copies download
+// the active's data file.
 func (m *Machine) handleFilesAnswer(r request, value any, err error) (effects []Effect) {
 	if r.node != m.plan.From {
 		effects = m.targetAnswered(r, value, err)
@@ -67,7 +71,8 @@ func (m *Machine) handleFilesAnswer(r request, value any, err error) (effects []
 	return effects
 }
 
-// targetAnswered returns the next command for a target, if it has one.
+// targetAnswered handles a reply from a node that is downloading the vbucket's data file, and
+// returns that node's next command, if any.
 func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 	d := m.downloads[r.node]
 	done := func(why string) []Effect { return []Effect{m.copyResult(r.node, why), m.watchdog(), m.release(r.node)} }

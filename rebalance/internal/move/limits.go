@@ -9,8 +9,8 @@ import (
 // Limits are how long each step may go without progress.
 type Limits struct {
 	Backfill, Persistence, Takeover, State, Stream time.Duration
-	// Missing is how long a producer may keep saying that it doesn't know a new stream, before the
-	// move fails. That answer is normal just after the stream has been opened.
+	// Missing is how long a producer may keep reporting that a newly opened stream doesn't exist,
+	// before the move fails. It is normal for a producer to report that for a short while.
 	Missing time.Duration
 	// CaughtUp is the number of missing documents below which a backfill counts as done.
 	CaughtUp uint64

@@ -26,9 +26,10 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	switch {
 	case p.swapsTwoCopies(): // the replica exists, but it may lag
 		steps = []cluster.Step{cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
-	// A move that keeps its active skips these two steps if the old chain has no majority, as after
-	// a failover. Such a chain acknowledges no further durable writes, so after the step "persist"
-	// the new copies already have every acknowledged one.
+	// The steps "topology" and "barrier" protect durable writes that are acknowledged during the
+	// move. They can be skipped if the active stays, and the old chain has too few copies to form a
+	// majority, as after a failover. Such a chain can't acknowledge any more durable writes, so the
+	// step "persist" has already given the new copies all acknowledged ones.
 	case p.hasOldMajority(), p.MovesActive():
 		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
@@ -67,7 +68,8 @@ func (m *Machine) commands() (asks []Effect) {
 	return asks
 }
 
-// requests returns the commands that a step begins with, if they are known beforehand.
+// requests returns the commands that a step sends when it begins. It omits commands that depend on
+// the replies to earlier ones.
 func (m *Machine) requests(step cluster.Step) (all []request) {
 	p, vb := m.plan, m.plan.VB
 	each := func(nodes vbmap.Chain, c workercmd.Command) []request {
@@ -109,10 +111,10 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// The move may have opened these streams already, with a token that names it as their
-		// owner. Only the owner may reopen such a stream if it is lost. So request the streams with
-		// a token that has no owner, which hands them to the node's replication manager. Streams
-		// that are already open stay open.
+		// Hand these streams over to the node's replication manager, so that it reopens them if they
+		// are lost. The move may have opened them itself, as their owner, and only a stream's owner may
+		// reopen it. Requesting them again with a token that names no owner ends that ownership, and
+		// doesn't interrupt streams that are open.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -130,8 +132,9 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 	return all
 }
 
-// ahead maps each step to the later steps that a node may begin as soon as it has done its own part
-// of that step, without waiting for the other nodes. This saves round trips: see [workercmd.Ahead].
+// ahead lists the steps that a node may start early, which saves round trips: see
+// [workercmd.Ahead]. Once a node has done its own part of the step in the key, it may start the
+// steps in the value, without waiting for the other nodes.
 var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepReplica:  {cluster.StepStream},
 	cluster.StepBackfill: {cluster.StepPersist},
@@ -141,7 +144,8 @@ var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepState:    {cluster.StepOpen},
 }
 
-// next returns a node's next command after this step, or nil if that depends on other nodes.
+// next returns the command that a node may run as soon as it has done its part of the current step.
+// It returns nil if the node has to wait for the other nodes first.
 func (m *Machine) next(node string) workercmd.Command {
 	for _, step := range ahead[m.step()] {
 		for _, r := range m.requests(step) {
@@ -169,27 +173,28 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost is for streams that have ended before their consumer answered the request to open them.
-	// It maps each such consumer to the cause. The move fails with that cause when the answer
-	// arrives.
+	// lost handles a race: a stream may end before its consumer has even replied to the request that
+	// opened it. The map holds the cause of the stream's end, by consumer, until that reply arrives.
+	// The move then fails with that cause.
 	lost map[string]error
-	// reopen is the set of consumers from which the step "stream" must request the stream twice,
-	// because their stream ended before that step began. To save a round trip, a consumer may open
-	// the stream ahead of the step: see [ahead]. Its first answer would then report success for a
-	// stream that has since ended.
+	// reopen is the set of consumers whose stream has ended before the step "stream" began. That is
+	// possible because a consumer may open its stream early, to save a round trip: see [ahead]. When
+	// the step then requests the stream, the consumer replies with the outdated result of the early
+	// attempt. So the step has to repeat its request to these consumers.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
-	// inSet means that the move is part of a [Set].
+	// inSet is true if the move is part of a [Set].
 	//
-	// mustQueue means that the move has reported [AwaitsDisk]. Many such moves can finish waiting
-	// at once, so each has to wait for [Machine.Proceed] before it puts its new chain into use.
+	// mustQueue is set once the move has reported that it is only waiting for disks ([AwaitsDisk]).
+	// It must then wait for [Machine.Proceed] before it puts its new chain into use. Otherwise many
+	// moves that share a slow disk would all do that at once.
 	inSet, mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
-	// aborted means that the move is being aborted, so the field steps now has the steps that undo
-	// it. abortedAt is the step that the move had reached.
+	// aborted is set once the move has been told to abort. Its list of steps is then replaced with
+	// the steps that undo it, and abortedAt records the step that it had reached.
 	aborted   bool
 	abortedAt cluster.Step
 }
@@ -249,8 +254,8 @@ func (m *Machine) ask(node string, c workercmd.Command) Effect {
 	return ask
 }
 
-// askOnly is like [Machine.ask], but leaves [Ask].Next empty. The node therefore can't start its
-// command of the next step early, and waits until that command is sent.
+// askOnly is like [Machine.ask], but doesn't tell the node which command comes next. So the node
+// can't start the next step early.
 func (m *Machine) askOnly(node string, c workercmd.Command) Ask {
 	m.lastID++
 	m.waits.open[m.lastID] = request{node, c}
@@ -346,9 +351,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
 		if answer, understood = value.(workercmd.Persisted); understood && answer.Again {
-			// The engine's wait has timed out, so ask again. That doesn't count as progress, or the
-			// step would wait for ever for a copy that receives nothing. Probes show whether the
-			// copy's disk makes progress.
+			// The engine has timed out before the seqno was persisted, so repeat the request. This reply
+			// must not reset the watchdog, or a move to a copy that receives nothing would never time
+			// out. Real progress is detected separately, by polling the copy's seqnos.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
 	case workercmd.ReadDigest:
@@ -363,9 +368,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	return more, progressed, failure
 }
 
-// handleDigest handles the digest of a copy in the step "verify". Each round of the comparison
-// first reads the active's digest, and then those of the new copies. The last answer ends the
-// round.
+// handleDigest handles a node's digest of its copy in the step "verify". That step compares the
+// copies in rounds. In each round, it reads the active's digest, and then the digests of all new
+// copies. When the last of them has arrived, handleDigest schedules another round if one is needed.
 func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)
@@ -383,8 +388,9 @@ func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, 
 	return more, nil
 }
 
-// suspended is the longest delay with which a watchdog timer may fire. A longer delay means that
-// this process was suspended, so answers from the nodes may still be in its mailbox.
+// suspended is the threshold for detecting that this process was suspended. If a watchdog timer
+// fires later than this after its deadline, the nodes may well have replied in time, and their
+// replies may still be waiting in the mailbox.
 const suspended = 5 * time.Second
 
 // Fired handles an expired timer. late is how long after its deadline it fired.
@@ -510,8 +516,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// Workers run commands in order, so the move's earlier commands complete before
-	// those that undo it.
+	// There is no need to wait for the move's outstanding commands. Workers run commands in order, so
+	// those commands complete before the ones that undo them.
 	return m.advance(), true
 }
 

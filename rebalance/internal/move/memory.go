@@ -72,7 +72,7 @@ func (m *Machine) repeat(consumer string) []Effect {
 		return nil
 	}
 	delete(m.waits.open, id)
-	// The consumer has no stream now, so the end of an earlier one no longer matters.
+	// The request is about to open a new stream, so forget that an earlier stream has ended.
 	delete(m.lost, consumer)
 	delete(m.reopen, consumer)
 	return []Effect{m.ask(consumer, r.command)}

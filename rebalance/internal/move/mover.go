@@ -51,15 +51,15 @@ type Mover struct {
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
-	// The field sizes estimates whether the vbuckets are nearly empty. If they are, up to mostSmall
-	// backfills may run at a time.
+	// sizes estimates whether the vbuckets are nearly empty. If they are, up to mostSmall backfills
+	// may run at a time.
 	//
-	// mostSmall has a second use, whatever the size of the vbuckets. A move that has waited for its
-	// disks only continues while its nodes have fewer than mostSmall moves in their final steps:
-	// see [Mover.proceed].
+	// mostSmall also applies, whatever the size of the vbuckets, when moves resume after waiting for
+	// their disks. It then limits how many moves on one node may be in their final steps: see
+	// [Mover.proceed].
 	sizes     sizeSample
 	mostSmall int
-	// onlySwaps means that no move creates or deletes a copy.
+	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a copy.
 	onlySwaps bool
 	// These two fields choose the sizes of the batches of swaps after [Mover.Hurry] was called, and
 	// are nil until then. The field starts is for batches of swaps that have yet to start. The
@@ -96,9 +96,10 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	return m
 }
 
-// withParked returns the limits to pass to the schedule. Unless the user has limited the moves per
-// node, it raises that limit to [mostParked]. The schedule counts moves that only wait for a disk
-// like any others, so with its default limit they would keep new moves from starting.
+// withParked adjusts the user's limits for package schedule. If the user hasn't limited the number
+// of moves per node, it sets that limit to [mostParked], which is much higher than the schedule's
+// default. The schedule can't tell which moves are only waiting for a disk, so under its default
+// those moves would keep new ones from starting.
 func withParked(l schedule.Limits) schedule.Limits {
 	if l.MovesPerNode <= 0 {
 		l.MovesPerNode = mostParked
@@ -130,7 +131,7 @@ type (
 	}
 	// CheckLater schedules a call of [Mover.Check] after the delay in After.
 	CheckLater struct{ After time.Duration }
-	// Progress reports the progress of the bucket.
+	// Progress reports how many of the bucket's moves have ended.
 	Progress struct {
 		Done, Aborted int
 		// Nodes maps each node to the completed fraction of its moves, from 0 to 1.
@@ -160,7 +161,8 @@ const (
 	NotMoving
 	// TooLate means that the switch has begun.
 	TooLate
-	// MoverOver means that the moves of the bucket have ended, or are being stopped.
+	// MoverOver means that there was nothing left to abort, because all of the bucket's moves have
+	// already ended or are being stopped.
 	MoverOver
 )
 
@@ -194,9 +196,8 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	return m.checkLater(effects)
 }
 
-// nextMoves first lets the moves continue that have finished waiting for their disks, and then
-// starts new moves. It does either only while fewer than m.mostAfterBackfill moves are in their
-// final steps.
+// nextMoves first resumes the moves that have finished waiting for their disks, and then starts new
+// moves. It stops as soon as m.mostAfterBackfill moves are in their final steps.
 func (m *Mover) nextMoves() []MoverEffect {
 	room := func() int { return m.mostAfterBackfill - (m.running() - len(m.backfills)) }
 	effects := m.proceed(m.mostSmall, room())
@@ -311,7 +312,8 @@ func (m *Mover) endBackfill(vb uint16) {
 	}
 }
 
-// checkLater schedules another check if only the byte limit keeps moves from starting.
+// checkLater sets a timer if the throttle is all that keeps the next move from starting. No other
+// event would wake the mover when the throttle allows more traffic.
 func (m *Mover) checkLater(effects []MoverEffect) []MoverEffect {
 	if m.checking || m.paused || m.bytes.allows() || m.schedule.Remaining() == len(m.inFlight) {
 		return effects
@@ -490,9 +492,9 @@ func (m *Mover) Carried(bytes uint64, now time.Time) {
 	}
 	m.bytes.recordTraffic(bytes, now)
 	if m.inSet {
-		// The mover estimates the size of the remaining vbuckets from the traffic so far. A [Set]
-		// only moves small vbuckets, so its traffic would distort that estimate. Restart the
-		// estimate from here.
+		// Restart the estimate of a vbucket's size, which is based on the traffic so far. A [Set] only
+		// moves small vbuckets, so counting its traffic would make the remaining vbuckets look smaller
+		// than they are.
 		m.bytes.afterSet = m.bytes.carried
 		m.bytes.done = 0
 		m.sizes = sizeSample{carried: m.bytes.carried}
@@ -505,8 +507,8 @@ func (m *Mover) Check() []MoverEffect {
 	return m.next()
 }
 
-// Traffic returns the vbuckets whose streams carry data for moves, by the node that receives it. It
-// includes moves that have not started, whose streams don't exist yet.
+// Traffic maps each node to the vbuckets of which it gets a new copy. The streams of those vbuckets
+// into that node count as the moves' traffic. The result includes the moves that have yet to start.
 func (m *Mover) Traffic() map[string][]uint16 {
 	traffic := map[string][]uint16{}
 	for vb, plan := range m.plans {

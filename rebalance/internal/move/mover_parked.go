@@ -6,34 +6,34 @@ import "slices"
 // see "Parked moves" in the package documentation.
 
 const (
-	// mostParked is how many moves may be parked. It bounds the work that has to finish before a
-	// rebalance can pause, and the number of topologies that the janitor has to undo after a
-	// failure. It is also the default limit on the moves of a node.
+	// mostParked is how many moves may be parked, that is, set aside while they wait for their disks.
+	// It limits how much work has to finish before a rebalance can pause, and how many half-done
+	// moves the janitor has to undo after a failure. It is also the default limit on the moves per
+	// node.
 	mostParked = 512
-	// mostUnpersistedBytes limits how much unpersisted data the parked moves, which only wait for
-	// disks, may have in their new copies. The limit is needed because clients' writes have to wait
-	// until the disk has written that data.
+	// mostUnpersistedBytes limits the backfilled data that is still only in memory, summed over all
+	// parked moves. Clients' writes queue behind that data on their way to the disk, so too much of
+	// it would delay them.
 	mostUnpersistedBytes = 16 << 20
-	// quotaShare is a second bound on the data that is only in memory: it may take at most
-	// 1/quotaShare of the bucket's quota. Such data can't be evicted, and a node that is full
-	// refuses writes.
+	// quotaShare lowers that limit in small buckets, to 1/quotaShare of the bucket's memory quota. An
+	// engine can't evict data before it is on disk, and refuses writes once its memory is full.
 	quotaShare = 16
-	// mostParkedBytes bounds all the data in the new copies of parked moves. That data takes space
-	// twice until the old copies are deleted.
+	// mostParkedBytes limits the total size of the new copies of parked moves, whether on disk or
+	// not. Until a move ends and deletes the old copy, its vbucket takes up space twice.
 	mostParkedBytes = 128 << 20
 )
 
 // parking is the state of the parked moves.
 type parking struct {
-	// These three sets contain the vbuckets of parked moves, and each is a subset of the one
-	// before:
-	//   - The set all has every parked move.
-	//   - The set building has those that create new copies.
-	//   - The set unpersisted has those whose new copies don't have their backfill on disk yet.
+	// These sets track the parked moves, by vbucket. Each set is a subset of the previous one:
+	//   - all: every parked move.
+	//   - building: the parked moves that create new copies.
+	//   - unpersisted: the parked moves whose new copies don't have their backfill on disk yet.
 	all, building, unpersisted map[uint16]bool
-	// ready is the queue for the switch.
+	// ready is the queue of parked moves that have finished waiting for their disks, oldest first.
 	ready []uint16
-	// unpersistedLimit is [mostUnpersistedBytes], or less in a small bucket.
+	// unpersistedLimit is how many bytes the parked moves may have in memory only. It is
+	// [mostUnpersistedBytes], unless [Mover.FitQuota] has lowered it for a small bucket.
 	unpersistedLimit uint64
 }
 
@@ -87,10 +87,12 @@ func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 	return m.next()
 }
 
-// hasRoomToPark reports whether one more move with new copies may be parked. The argument
-// isUnpersisted says whether that move's backfill is still only in memory. The size of the move's
-// vbucket is estimated from the mean traffic of the moves so far. That works because keys are
-// hashed, so all vbuckets have about the same size.
+// hasRoomToPark reports whether the limits on memory and disk space allow setting aside one more
+// move that builds new copies. The caller says whether that move's backfill is still only in
+// memory.
+//
+// The vbucket's size is estimated as the mean traffic of the moves so far. Keys are hashed, so all
+// vbuckets have about the same size.
 func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
 	size := (m.bytes.carried - m.bytes.afterSet) / uint64(max(m.bytes.done, 1))
 	fits := func(moves map[uint16]bool, most uint64) bool { return uint64(len(moves)+1)*size <= most }
@@ -109,20 +111,20 @@ func (m *Mover) Ready(vb uint16) []MoverEffect {
 		return nil
 	}
 	if !m.parked.all[vb] {
-		// Only parked moves have to queue, because parking has exempted them from the limits on
-		// concurrent moves. This move has counted against those limits all along, so it may
-		// continue at once.
+		// This move was never parked, so it has counted against the limits on concurrent moves all
+		// along, and may continue at once. A parked move doesn't count against those limits, which is
+		// why it has to queue.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)
 	return m.next()
 }
 
-// proceed lets moves continue that have finished waiting for their disks. It takes at most count of
-// them from the queue, oldest first.
+// proceed resumes up to count moves that have finished waiting for their disks, oldest first.
 //
-// It skips a move if the node of its old or its new active already has perNode moves in their final
-// steps. Those are the moves in flight that are neither backfilling nor parked.
+// It limits each node to perNode moves in their final steps, that is, past their backfill and no
+// longer waiting for disks. A move stays in the queue if its old or its new active is on a node
+// that has reached this limit.
 func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 || count <= 0 {
 		return nil

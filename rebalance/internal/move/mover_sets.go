@@ -7,8 +7,9 @@ import (
 )
 
 // This file decides which moves run together as a [Set]: see "Sets" in the package documentation.
-// The schedule knows nothing of sets. It keeps listing the moves of a running set as waiting, and
-// the mover cancels them in the schedule when they end.
+//
+// Sets bypass package schedule, which starts all other moves. While a set runs, the schedule still
+// lists its moves as not started. So the mover removes each of them from the schedule when it ends.
 
 const (
 	// These constants limit the size of a [Set]. setMoves applies to the whole set, and the other
@@ -18,16 +19,18 @@ const (
 	setMoves        = 1024
 	setMovesPerNode = 512
 	setBytesPerNode = 8 << 20
-	// slowestSetRate is the lowest limit on traffic, in bytes per second, under which moves are
-	// still combined into a [Set]. A set may only carry one second's worth of data, so under a
-	// lower limit it would have too few moves to save any work.
+	// slowestSetRate is the tightest throttle, in bytes per second, with which moves are still
+	// combined into a [Set]. A set may only hold as much data as the throttle allows in one second.
+	// With a tighter throttle, it would have too few moves to save any work.
 	slowestSetRate = 16 * smallVBucket
-	// sizesValidFor is how long after its start a mover relies on the sizes in its plans.
+	// sizesValidFor is how long the mover trusts the vbucket sizes that were measured when it
+	// started. Vbuckets may grow, so it starts no more sets after that time.
 	sizesValidFor = time.Minute
 )
 
-// FitsSet reports whether the move may be part of a [Set], provided that its vbucket is small. Such
-// a move only adds replicas, to a chain that acknowledges no durable write during the move.
+// FitsSet reports whether this kind of move may be part of a [Set]. The caller must also check that
+// the vbucket is small. A move qualifies if it only adds replicas, and if the old chain has too few
+// copies to acknowledge a durable write while the move runs.
 func (p Plan) FitsSet() bool {
 	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files)+len(p.Stale) == 0
 }
@@ -42,8 +45,8 @@ func (p *Plan) SetSize(items, bytes uint64, l Limits) {
 // is small.
 func (p Plan) Items() (count uint64, small bool) { return p.items, p.small }
 
-// mayStartSet reports whether the next moves may run as a set. It returns false if an operator has
-// limited the number of moves, because too few moves could then run together.
+// mayStartSet reports whether a [Set] may start now. Sets are never used if the operator has
+// limited the number of concurrent moves or backfills, because a set only pays off with many moves.
 func (m *Mover) mayStartSet() bool {
 	return len(m.inFlight) == 0 && m.now.Sub(m.began) < sizesValidFor &&
 		m.limits.MovesPerNode <= 0 && m.limits.BackfillsPerNode <= 0 &&

@@ -7,7 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Plan describes a move: the vbucket's two chains, and the sets of nodes that follow from them.
+// Plan describes the move of one vbucket: its old and new chain, and the part that each node plays
+// in the move.
 type Plan struct {
 	VB       uint16
 	Old, New vbmap.Chain
@@ -16,8 +17,8 @@ type Plan struct {
 	// Build lists the nodes that need all the data before the switch. These are the members of the
 	// new chain, except the old active. They include replicas that already have a copy.
 	Build vbmap.Chain
-	// Fed lists the nodes that replicate from the old active until the switch, which ends their
-	// streams.
+	// Fed lists the nodes that replicate from the old active during the move. The move closes their
+	// streams when it switches to the new chain.
 	Fed vbmap.Chain
 	// Follow lists the replicas of the new chain, which replicate from the new active after the
 	// switch.
@@ -27,9 +28,9 @@ type Plan struct {
 	// Stale lists the nodes that get a new copy, but still have an old copy that must be deleted
 	// first.
 	Stale []string
-	// Files lists the nodes whose new copies start from the old active's data file. If the bucket
-	// is configured to copy files, NoFiles says for each of the other new copies why it doesn't
-	// start from that file.
+	// Files lists the nodes that build their new copy by downloading the old active's data file,
+	// rather than by streaming all documents. NoFiles maps each other node with a new copy to the
+	// reason why it can't do that. It is only set if the bucket is configured to copy files.
 	Files   []string
 	NoFiles map[string]string
 	// PersistsActive makes the move wait until the old active has its writes on disk too, and not
@@ -37,15 +38,16 @@ type Plan struct {
 	// leave durable writes in the memory of a single node.
 	PersistsActive bool
 
-	// items and bytes are the size of the old active, and small says whether the vbucket is small
-	// enough to be moved in a [Set]. [Plan.SetSize] sets all three.
+	// These fields are set by [Plan.SetSize]. They hold the vbucket's size in documents and in bytes,
+	// and whether it is small enough to be moved in a [Set].
 	items, bytes uint64
 	small        bool
-	// urgent means that the move started after [Mover.Hurry] was called.
+	// urgent is true if the move has started after a call of [Mover.Hurry].
 	//
-	// The field earlier is the state that the old active had when a handover began. It lets the
-	// move wait only for the writes from before that time: see [Mover.ShareWait]. If it is zero,
-	// the move waits for all writes.
+	// The field earlier is only used in a handover, which moves the actives off a node that is about
+	// to stop. It is the state of the old active when the handover began. The move then only waits
+	// until the writes from before that time are on disk: see [Mover.ShareWait]. If the field is
+	// zero, the move waits for all writes.
 	urgent  bool
 	earlier workercmd.Copy
 }
@@ -79,7 +81,7 @@ func (p Plan) Creates() bool { return p.From == "" }
 
 func (p Plan) hasOldMajority() bool { return len(p.Old.Members()) > len(p.Old)/2 }
 
-// persisting returns the nodes that must have all earlier writes on disk before the switch.
+// persisting returns the nodes whose disks the move waits for before it switches to the new chain.
 func (p Plan) persisting() vbmap.Chain {
 	if p.PersistsActive {
 		return append(vbmap.Chain{p.From}, p.Build...)

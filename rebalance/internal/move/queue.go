@@ -9,18 +9,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A copy may make no progress for a long time although nothing is wrong. An engine runs at most 64
-// backfills for a connection and queues the rest, and a disk persists one vbucket after another.
-// After an add-back, hundreds of replicas may be queued ahead of a move. So the progress of those
-// queued replicas counts as progress of the move. It only counts up to the seqnos that the producer
-// had when the move began to wait. Otherwise the replication of new client writes would look like
-// progress, and would hide a hang for ever.
+// This file keeps a move from timing out while it is merely queued behind other vbuckets.
+//
+// A move's copy may receive nothing for a long time although nothing is wrong. An engine runs at
+// most 64 backfills per connection and queues the rest, and a disk persists one vbucket after
+// another. After a node has been added back, hundreds of replicas may be ahead of the move. So as
+// long as those replicas advance, the move counts as making progress too.
+//
+// Only changes that already existed when the move began to wait are counted. Otherwise the
+// replication of new client writes would look like progress, and would hide a hang for ever.
 
-// queue is the backlog of one consumer at the time when the move began to wait for it. It covers
-// the changes of all vbuckets that the consumer had yet to persist from the move's producer,
-// because the move's own data may be queued behind them.
+// queue is the replication backlog that may be ahead of a move on one consumer. It consists of the
+// changes, in all vbuckets, that the move's producer had but the consumer hadn't persisted when the
+// move began to wait.
 type queue struct {
-	// ends has the seqno that the producer had at that time, by vbucket.
+	// ends maps each vbucket to the last seqno in the backlog.
 	ends  map[uint16]uint64
 	watch stall.Watch[uint64]
 }
@@ -35,8 +38,8 @@ func newQueue(producer, consumer map[uint16]workercmd.Copy) *queue {
 	return q
 }
 
-// hasAdvanced reports whether the consumer has worked off any of its backlog since the last call,
-// by receiving or persisting changes. The argument has the current state of the consumer's copies.
+// hasAdvanced takes the current state of the consumer's copies, and reports whether the consumer
+// has received or persisted any more of its backlog since the last call.
 func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 	var done uint64
 	for vb, end := range q.ends {

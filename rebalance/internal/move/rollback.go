@@ -8,12 +8,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A node that returns may still have an old copy, and a move to that node then only has to bring
-// the copy up to date. The copy often has to roll back first, either because a crash has given it a
-// history branch that the active doesn't know, or because the active has purged tombstones since.
-// The rollback loses nothing. The repair that precedes the moves has found all of the copy's data
-// on the active, so even deleting the copy would be safe. But a member of the old chain is never
-// rolled back, because it may have confirmed durable writes.
+// This file lets a move roll back an old copy on a node that has returned to the cluster.
+//
+// A move to such a node only has to bring the old copy up to date, but the producer often demands a
+// rollback first. That happens if a crash has given the copy a history branch that the active
+// doesn't know, or if the active has purged tombstones since.
+//
+// The rollback loses nothing, because the repair that runs before the moves has already checked
+// that the active has all of the copy's data. Copies in the vbucket's current chain are different:
+// they may have confirmed durable writes, so they are never rolled back.
 
 // rollback handles a stream request r that failed because the copy has to roll back. It returns a
 // command that opens the stream and allows the rollback, or nil if err is another error or the copy

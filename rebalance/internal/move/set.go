@@ -35,8 +35,8 @@ import (
 type Set struct {
 	moves map[uint16]*Machine
 	nodes map[string]*setNode
-	// running counts the moves that haven't finished. hasFailure means that a move has failed, so
-	// the others are about to be ended.
+	// running counts the moves that haven't finished. hasFailure is set once any move has failed,
+	// after which the caller ends all the others.
 	running    int
 	hasFailure bool
 
@@ -52,21 +52,24 @@ type Set struct {
 	effects []Effect
 }
 
-// call is a request of one move, under the move's own ID. A commit has no command.
+// call is a request that one move has made, before the set combines it with those of other moves.
+// The set passes the ID back to the move with the answer. A nil command stands for a [Commit].
 type call struct {
 	move    *Machine
 	id      int
 	command workercmd.Command
 }
 
-// isObsolete reports whether the move no longer waits for the answer, as after an abort.
+// isObsolete reports whether the move no longer needs an answer to this request, for example
+// because the move was aborted.
 func (c call) isObsolete() bool {
 	_, open := c.move.waits.open[c.id]
 	_, probe := c.move.waits.probes[c.id]
 	return c.move.over || (!open && !probe)
 }
 
-// batch is one combined request of the set, together with the moves' calls that it serves.
+// batch is a command that the set has sent to a node, together with the requests of single moves
+// that were combined into it.
 type batch struct {
 	request
 	calls []call
@@ -74,17 +77,20 @@ type batch struct {
 
 // setNode is what a [Set] keeps for each node that its moves involve.
 type setNode struct {
-	// changes and reads are the moves' calls to this node that haven't been sent yet. Changes wait
-	// until the node's copies have been read once, because that reading shows the node's
-	// incarnation and its streams.
+	// changes and reads queue the moves' requests to this node until they are sent. No change is sent
+	// before the node has answered one Query. That answer lists the node's streams, and provides the
+	// ID with which a later restart of the node is detected.
 	changes, reads []call
-	// hasReading means that the node has answered a Query. load is the ID of the incarnation that
-	// has answered.
+	// hasReading is set once the node has answered a Query. The field load then holds the ID that the
+	// engine was given when it loaded the bucket. If a later answer has another ID, the engine has
+	// restarted.
 	hasReading bool
 	load       string
-	// retain lists the streams into the node, including those that the set will open.
+	// retain lists the streams into the node that ApplyStates must keep open, as a map from vbucket
+	// to producer. It includes the streams that the set is going to open.
 	retain map[uint16]string
-	// restoring means that the node may be reopening a lost stream. ApplyStates would cancel that.
+	// restoring is true if the node may be trying to reopen a lost stream. The set then sends no
+	// ApplyStates, because that command would cancel the attempt.
 	restoring bool
 	// polling means that a Query is in progress, or that the interval after one has not
 	// elapsed yet.
@@ -172,7 +178,9 @@ func (s *Set) Fired(t Timer) []Effect {
 	return s.flush()
 }
 
-// collect queues the requests of a move, and passes its other effects on.
+// collect takes the effects of one move. It queues the move's commands and commits, so that they
+// can be combined with those of other moves. All other effects are wrapped in [OfMove] for the
+// caller.
 func (s *Set) collect(m *Machine, effects []Effect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
@@ -209,7 +217,8 @@ func (s *Set) answer(c call, value any, err error) {
 	s.collect(c.move, c.move.Answered(c.id, value, err))
 }
 
-// flush sends all requests that needn't wait, and returns the effects of the event.
+// flush is called after each event. It sends the queued requests that are ready, and returns all
+// effects that have accumulated while the event was handled.
 func (s *Set) flush() (effects []Effect) {
 	for _, name := range slices.Sorted(maps.Keys(s.nodes)) {
 		n := s.nodes[name]
@@ -233,7 +242,7 @@ func (s *Set) flush() (effects []Effect) {
 	return effects
 }
 
-// isBuilding reports whether any move has yet to reach its commit.
+// isBuilding reports whether any move is still building its copies, and so isn't ready to commit.
 func (s *Set) isBuilding() bool {
 	for _, m := range s.moves {
 		if !m.over && !m.aborted && !m.isSwitching() {
@@ -253,10 +262,9 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 // where possible. That may reorder them, which is harmless, because each move has at most one such
 // command queued for a node.
 func (s *Set) sendChanges(name string, n *setNode) {
-	// ApplyStates also lists the streams that are to stay open, including those of vbuckets that
-	// aren't moving. If its token named an owner, that owner would take control of all these
-	// streams, and the node's replication manager would no longer reopen them when they are lost.
-	// So the token has no owner.
+	// The token deliberately names no owner. ApplyStates lists all streams that are to stay open,
+	// even those of vbuckets that aren't moving. An owner would take control of all of them, and the
+	// node's replication manager would then no longer reopen them when they are lost.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -265,10 +273,10 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		stream, _ := c.command.(workercmd.SetStream)
 		switch {
 		case isState && n.load != "" && !n.restoring:
-			// A change of state must fail if the engine has restarted meanwhile. A single SetState
-			// notices a restart by itself, but ApplyStates needs the ID that the engine was given
-			// when it loaded the bucket, n.load. So the changes are only combined if there is such
-			// an ID.
+			// Combine this change into one ApplyStates. That requires n.load, the ID with which
+			// ApplyStates detects that the engine has restarted, because a change of state must fail
+			// after a restart. Without the ID, each SetState is sent separately, and detects a restart by
+			// itself.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -313,17 +321,17 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 	}
 	var partial *dcp.ApplyError
 	if errors.As(err, &partial) {
-		// The vbuckets that have caused the error are handled first, because the first failure is
-		// reported as the cause.
+		// Answer the moves whose vbuckets have caused the error first, because the first move that
+		// fails is reported as the cause.
 		for _, c := range b.calls {
 			if own := partial.ByVB[c.move.plan.VB]; own != nil {
 				s.answer(c, nil, own)
 			}
 		}
 		b.calls = slices.DeleteFunc(b.calls, func(c call) bool { return partial.ByVB[c.move.plan.VB] != nil })
-		// If OpenStreams has failed for some vbuckets, the streams of the others are open. But
-		// ApplyStates may have failed before it set any state, so its error applies to all
-		// vbuckets.
+		// Now decide about the vbuckets that the error doesn't name. After OpenStreams, their streams
+		// are open, so they have succeeded. ApplyStates may have stopped before it set any state, so
+		// they fail too.
 		if _, isOpen := b.command.(workercmd.OpenStreams); isOpen {
 			err = nil
 		}
@@ -334,15 +342,16 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 	return s.flush()
 }
 
-// handleReading handles the result of a Query. It answers the moves' reads as far as that result
-// allows, and schedules another Query for the remaining reads.
+// handleReading handles a node's reply to a Query, which has the state of all its copies. The moves
+// that were waiting for a seqno get their answer from that reply. If some have to keep waiting,
+// handleReading schedules another Query.
 func (s *Set) handleReading(b batch, value any, err error) {
 	n := s.nodes[b.node]
 	reading, ok := value.(workercmd.Copies)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		// The query may be queued behind a command that waits for a slow disk. The
-		// watchdogs detect a hang.
+		// A timeout doesn't fail the moves, because the query may just be queued behind a command that
+		// waits for a slow disk. If the node really hangs, the moves' watchdogs end them.
 		s.pollLater(b.node, b.calls)
 		return
 	case err != nil:

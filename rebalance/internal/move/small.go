@@ -1,17 +1,18 @@
 package move
 
-// These constants let more backfills run if the vbuckets are nearly empty: see rule 7 in the
-// package documentation. The limit on backfills protects disks and networks from large vbuckets,
-// and a nearly empty vbucket costs them nothing. Its move consists of round trips, a commit and a
-// published map, and concurrent moves share all of these.
+// These constants let more backfills run at once if the vbuckets are nearly empty: see rule 7 in
+// the package documentation. The usual limit protects disks and networks from large vbuckets, but a
+// nearly empty one puts no load on them. Its move spends its time on round trips and on storing and
+// publishing the map, and concurrent moves share those costs.
 const (
 	// smallVBucket is the mean traffic per backfill, in bytes, below which vbuckets
 	// count as nearly empty.
 	smallVBucket = 256 << 10
-	// smallBackfills is how many backfills of such vbuckets may run at a time.
+	// smallBackfills is how many backfills may run at a time if the vbuckets are nearly empty.
 	smallBackfills = 32
-	// smallBesideTakeovers replaces smallBackfills if actives move. Clients wait for each takeover,
-	// and concurrent moves make it slower.
+	// smallBesideTakeovers is the lower limit that applies instead of smallBackfills if active copies
+	// move too. Clients have to wait during each takeover, and takeovers get slower when more moves
+	// run at once.
 	smallBesideTakeovers = 8
 	// sampleSize is how many backfills are averaged to decide whether the vbuckets are nearly
 	// empty.
@@ -22,13 +23,14 @@ const (
 // are hashed, so all vbuckets have about the same size, but they may grow during a rebalance.
 type sizeSample struct {
 	small bool
-	// backfills counts the backfills that have ended since the current sample began. carried is the
-	// total traffic of the moves at that time.
+	// backfills is the number of backfills in the current sample. The field carried is the moves'
+	// total traffic when the sample began, in bytes.
 	backfills int
 	carried   uint64
 }
 
-// add counts a backfill that has ended. carried is the traffic of all moves so far.
+// add adds a finished backfill to the sample, given the total traffic of all moves so far. Once the
+// sample is complete, or already too large, add updates the estimate and begins a new sample.
 func (s *sizeSample) add(carried uint64) {
 	s.backfills++
 	if large := carried-s.carried >= sampleSize*smallVBucket; large || s.backfills == sampleSize {

@@ -6,14 +6,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A node that returns may have a stale copy of a vbucket: an old copy that must not catch up by a
-// stream, and has to be built from scratch. The stale copy is kept until its move begins, because
-// it could still become the last copy of the vbucket. The step "replica" then first reads the
-// active's seqno. That read only succeeds if the active serves clients, so it proves that the stale
-// copy isn't needed. Only then does the step delete that copy, and create the new one.
+// This file replaces stale copies. A stale copy is an old copy on a returning node that can't
+// safely be brought up to date, and so has to be deleted and built again.
+//
+// It is deleted as late as possible, because it could still become the vbucket's last copy. The
+// move's step "replica" first reads the active's seqno. That read only succeeds if the active is
+// serving clients, which proves that the stale copy isn't needed. Only then does the step delete
+// it, and create the new copy.
 
-// replaceStale returns the next commands of the step "replica", after the command in the argument
-// done has succeeded.
+// replaceStale continues the step "replica" after the given request has succeeded. Once the
+// active's seqno has been read, it deletes the stale copies. It creates the new copy on each node
+// as soon as no stale copy is in the way there.
 func (m *Machine) replaceStale(done request) (asks []Effect) {
 	_, read := done.command.(workercmd.ReadSeqno)
 	_, deleted := done.command.(workercmd.DeleteCopy)

@@ -9,9 +9,9 @@ import (
 // the package documentation.
 
 const (
-	// swapBatch is how many swaps of a batch one node may take part in. A node's takeovers slow
-	// each other down. With 6 swaps, clients wait no longer than for moves that start one by one.
-	// With 12, they wait a third longer.
+	// swapBatch limits how many swaps in one batch may involve the same node, because concurrent
+	// takeovers on a node slow each other down. With 6 swaps, clients wait no longer than if the
+	// moves started one by one. With 12, they wait a third longer.
 	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
@@ -25,12 +25,12 @@ const (
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
-	// urgentSwitchTime replaces urgentBatchTime for a batch of swaps that have already waited for
-	// their disks, and only have their takeover and the steps after it left.
+	// urgentSwitchTime is the target duration for a batch of swaps that have already waited for their
+	// disks. These swaps only have their takeover and the later steps left, so the target is shorter
+	// than urgentBatchTime.
 	//
-	// Such a batch never shrinks below firstUrgentBatch swaps, even if it misses this target. On
-	// overloaded nodes, the round trips alone take as long as urgentSwitchTime, so a smaller batch
-	// would be no faster.
+	// Even if it misses the target, such a batch never gets smaller than firstUrgentBatch. On
+	// overloaded nodes the round trips alone take this long, so a smaller batch would be no faster.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 
@@ -39,17 +39,21 @@ func (p Plan) isSwap() bool {
 	return !p.Creates() && len(p.Old) == len(p.New) && len(p.Drop)+len(p.NewCopies()) == 0
 }
 
-// swapsTwoCopies reports whether a chain's only two copies swap. Every durable write already needs
-// both, so the move needs neither a topology with both chains, nor a barrier.
+// swapsTwoCopies reports whether the vbucket has exactly two copies, and the move only exchanges
+// their roles. Every durable write then needs both copies, in the old chain as in the new one. So
+// the move can skip the steps "topology" and "barrier", which protect durable writes while the
+// chain changes.
 func (p Plan) swapsTwoCopies() bool { return p.isSwap() && len(p.Old.Members()) == 2 }
 
 func onlySwaps(plans []Plan) bool {
 	return !slices.ContainsFunc(plans, func(p Plan) bool { return !p.isSwap() })
 }
 
-// nextSwaps begins the next batch, once nearly all swaps of the last batch have ended or are
-// parked. A batch consists either of new swaps, or of swaps that are ready for their switch. A
-// larger cluster has larger batches, but each node's share of a batch stays the same.
+// nextSwaps starts the next batch of swaps, the moves that only reorder a chain. It does nothing
+// until nearly all swaps of the last batch have ended, or are only waiting for their disks.
+//
+// A batch consists either of new swaps, or of swaps that have finished waiting for their disks. The
+// number of swaps per node is fixed, so a larger cluster has larger batches.
 func (m *Mover) nextSwaps() []MoverEffect {
 	if m.running() > swapStragglers {
 		return nil
@@ -68,7 +72,7 @@ func (m *Mover) nextSwaps() []MoverEffect {
 	return effects
 }
 
-// batchLimits returns a node's share of the next batch, and its total size.
+// batchLimits returns how many swaps the next batch may have per node, and how many in total.
 func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 	if urgent == nil {
 		return swapBatch, m.mostAfterBackfill
@@ -86,21 +90,21 @@ func (m *Mover) Hurry() {
 	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
 }
 
-// urgentBatch chooses the size of each batch so that the batch should take the target time. It
-// assumes that the swaps will be as fast as those of the previous batch. The methods of a nil
-// urgentBatch do nothing.
+// urgentBatch adapts the number of swaps per batch, so that each batch takes about the target time.
+// It estimates the speed of a swap from the previous batch. A nil *urgentBatch is valid, and its
+// methods do nothing.
 type urgentBatch struct {
 	target time.Duration
 	least  int
-	// limit is the size of the next batch, and size that of the running one, if any.
+	// limit is the number of swaps for the next batch. size is the number of swaps in the batch that
+	// is being timed, or 0 if none is.
 	limit, size int
 	began       time.Time
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// Don't time a batch with fewer than swapBatch swaps. The next batch starts as soon as only a
-	// few swaps are still running, which for so small a batch is almost at once. Its duration would
-	// say nothing about the speed of its swaps.
+	// Very small batches can't be timed. A batch counts as ended once only a few of its swaps are
+	// still running, which for a small batch is true almost from the start.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}

@@ -13,8 +13,8 @@ import (
 // ended, so backfills run one at a time until the first has ended.
 type byteLimit struct {
 	rate int64 // in bytes per second, 0 if there is no limit
-	// credit is how much may be transferred now: at most one second's worth, and negative if too
-	// much was transferred.
+	// credit is the number of bytes that may be transferred now. It accumulates up to one second's
+	// worth of traffic, and is negative after the moves have exceeded the rate.
 	credit   float64
 	reserved float64
 	at       time.Time
@@ -25,7 +25,8 @@ type byteLimit struct {
 	done, running     int // number of backfills that have ended, and that are running
 }
 
-// set changes the rate. If more was transferred than the old rate allowed, that debt remains.
+// set changes the rate. If the moves have exceeded the old rate, they still have to make up for
+// that excess at the new rate.
 func (l *byteLimit) set(rate int64, now time.Time) {
 	if l.rate == 0 {
 		l.credit, l.reserved = float64(rate), 0
@@ -54,7 +55,7 @@ func (l *byteLimit) size() (bytes float64, known bool) {
 	return float64(l.carried-l.afterSet) / float64(l.done), true
 }
 
-// allows reports whether a backfill may start.
+// allows reports whether the throttle lets another backfill start now.
 func (l *byteLimit) allows() bool {
 	if l.rate == 0 {
 		return true

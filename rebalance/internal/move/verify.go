@@ -12,19 +12,22 @@ type Verify uint8
 
 const (
 	VerifyNothing Verify = iota
-	// VerifySeqnos compares the branch of history and the seqno.
+	// VerifySeqnos checks that each new copy has the active's failover UUID, and has reached its
+	// seqno.
 	VerifySeqnos
 	// VerifyData compares digests of the documents too, if both nodes offer them.
 	VerifyData
 )
 
-// comparison compares the new copies with the active. Writes continue meanwhile, so two digests
-// only count if both were taken at the same seqno. If that doesn't happen within [verifyRounds]
-// rounds, it is enough that a copy has the active's branch, and has reached the seqno that the
-// active had in the first round.
+// comparison checks that the new copies match the active, by comparing digests of their documents.
+//
+// Clients keep writing meanwhile, and digests are only comparable if they were taken at the same
+// seqno. So the comparison is tried up to [verifyRounds] times. If the seqnos never coincide, it
+// falls back to a weaker check: each copy must have the active's failover UUID, and must have
+// reached the seqno that the active had in the first round.
 type comparison struct {
-	// The field data means that the copies are also compared by digests of their documents, and not
-	// only by their seqnos and failover UUIDs.
+	// data is true if digests of the documents are compared too, and not only seqnos and failover
+	// UUIDs.
 	data   bool
 	round  int
 	active workercmd.Digest
@@ -39,7 +42,8 @@ const (
 	verifyRoundPause = 50 * time.Millisecond
 )
 
-// begin starts a round with the active's digest, which the copies are then compared with.
+// begin starts a new round of the comparison. It records the active's digest, against which the
+// other copies' digests are checked in this round.
 func (c *comparison) begin(active workercmd.Digest) {
 	c.round++
 	if c.round == 1 {
@@ -48,8 +52,8 @@ func (c *comparison) begin(active workercmd.Digest) {
 	c.active, c.again = active, false
 }
 
-// differs returns how a copy differs from the active, or "" if no difference is found. If that
-// can't be decided yet, it asks for another round.
+// differs describes how a copy differs from the active, or returns "" if it finds no difference. If
+// the two digests aren't comparable yet, it also sets c.again to request another round.
 func (c *comparison) differs(replica workercmd.Digest) (how string) {
 	if c.active.UUID != replica.UUID {
 		return fmt.Sprintf("its history has UUID %x, not %x", replica.UUID, c.active.UUID)

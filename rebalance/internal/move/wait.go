@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// waits tracks which nodes a step waits for, and their progress.
+// waits is the state of a move's current step: which nodes the step is waiting for, and how far
+// each has got.
 type waits struct {
 	step cluster.Step
 	// open are the requests without an answer, by ID.
@@ -22,21 +23,21 @@ type waits struct {
 	// the ID of each unanswered probe to its node. The field seqnos has each node's last answer.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
-	// These two fields show whether a step that makes no progress is merely queued behind other
-	// vbuckets: see queue.go. The field produced is the state of all copies on the old active's
-	// node when the step first stalled, and is nil until then. The field queues has each consumer's
-	// backlog as of that time.
+	// These two fields show whether a stalled step is merely queued behind other vbuckets: see
+	// queue.go. Both record the situation when the step first stalled. The map produced has the state
+	// of all copies on the old active's node, and is nil before a stall. The map queues has each
+	// consumer's backlog.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
 	refusals map[string]refusal
 	disk     diskWait
-	// queued means that the current step is complete, but that the move may only begin the next one
-	// when [Machine.Proceed] is called.
+	// queued is true while the move pauses between two steps, until [Machine.Proceed] is called.
 	queued bool
 }
 
-// request is an [Ask], or the commit if it has no command.
+// request is a command to a node that the move has sent with an [Ask]. A nil command stands for a
+// [Commit].
 type request struct {
 	node    string
 	command workercmd.Command
@@ -108,7 +109,7 @@ func (w *waits) String() string {
 // probePause is the time between two probes.
 const probePause = 5 * time.Second
 
-// usesProbes reports whether seqnos show the step's progress.
+// usesProbes reports whether the current step's progress is measured by polling the nodes' seqnos.
 func (w *waits) usesProbes() bool {
 	switch w.step {
 	case cluster.StepBackfill, cluster.StepPersist, cluster.StepBarrier, cluster.StepTakeover:
@@ -117,7 +118,8 @@ func (w *waits) usesProbes() bool {
 	return false
 }
 
-// hasAdvanced records the answer to a probe, and reports whether the node has made progress.
+// hasAdvanced records the seqnos that a node has just reported, and reports whether they show
+// progress in the current step.
 func (w *waits) hasAdvanced(node string, now workercmd.Seqnos) bool {
 	now.Durable = workercmd.DurablePosition{} // clients' writes change it, which is no progress of the move
 	switch w.step {
@@ -155,7 +157,7 @@ type backfill struct {
 	last  workercmd.Backfill
 	// pause is the time until the next query.
 	pause time.Duration
-	// unknown is how long the producer has reported the stream as unknown.
+	// unknown is how long the producer has been reporting that the stream doesn't exist.
 	unknown time.Duration
 }
 
@@ -171,7 +173,7 @@ func (b *backfill) next() time.Duration {
 	return b.pause
 }
 
-// hasCount reports whether the number of items is valid.
+// hasCount reports whether the producer's last reply has a valid count of the remaining items.
 func (b *backfill) hasCount() bool {
 	return b.last.Status == "backfilling" || b.last.Status == "in-memory"
 }

@@ -27,22 +27,22 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 
 // StoredConfig is a bucket's settings as they are stored.
 //
-// If the store is restored from an older copy, it may have outdated settings, or the Directory of
-// an earlier bucket. The manager normally notices that, because every edit that affects the engines
-// also publishes a newer map to them. It then refuses to change the bucket until an operator adopts
-// it, which takes the settings from the engines. If those show that the maximum TTL was raised, the
-// adoption records that in TTLRaised and TTLServers.
+// If the store is restored from an older copy, the settings may be outdated, or the Directory may
+// be that of an earlier bucket with the same name. The manager normally notices this, because every
+// edit that affects the engines also gives them a newer map. It then refuses to change the bucket
+// until an operator adopts it. The adoption reads the settings from the engines, and sets TTLRaised
+// and TTLServers if their maximum TTL is higher than the stored one.
 //
-// The manager can't notice it if all engines have restarted, because they have then forgotten both
-// the newer map and the newer settings. They are simply given the older settings.
+// If all engines have restarted, they have forgotten both the newer map and the newer settings. The
+// manager then notices nothing, and gives them the older settings.
 //
-// The other fields of such an older copy have these effects:
-//   - TTLHistory is corrected by [Configs.DoubtTTLHistory].
-//   - If TTLRaising is wrongly set, the next edit merely checks all servers.
-//   - If TakenOver is wrongly set, a request to create the bucket changes the existing bucket's
+// The other fields may be outdated too, with these effects:
+//   - TTLHistory: none, because [Configs.DoubtTTLHistory] corrects it.
+//   - TTLRaising is still set: the next edit needlessly checks all servers.
+//   - TakenOver is still set: a request to create the bucket changes the existing bucket's
 //     settings.
-//   - If Deleted doesn't show a later deletion, a new bucket may get the directory of the deleted
-//     bucket, and with it that bucket's empty collections.
+//   - Deleted misses a later deletion: a new bucket may get the deleted bucket's directory, and
+//     with it that bucket's empty collections.
 type StoredConfig struct {
 	cluster.BucketConfig
 	// TakenOver means that the bucket was taken over from a node that served it without a manager,
@@ -50,14 +50,17 @@ type StoredConfig struct {
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
-	// TTLRaised is when the maximum TTL of the bucket or of a collection was last raised.
-	// TTLRaising means that not all servers have confirmed the last raise of the bucket's own
-	// maximum TTL.
+	// TTLRaised is the last time that the maximum TTL of the bucket, or of one of its collections,
+	// was increased. TTLRaising is true from an increase of the bucket's maximum TTL until all
+	// servers have confirmed it.
 	TTLRaised  time.Time `json:",omitzero"`
 	TTLRaising bool      `json:",omitempty"`
-	// TTLServers are the nodes that were servers during that raise, or have joined since.
+	// TTLServers are the nodes that know of the last increase of a maximum TTL: those that were
+	// servers of the bucket at that time, and those that have joined it since.
 	TTLServers []string `json:",omitempty"`
-	// TTLHistory is nil until it is first recorded, and after an older release has dropped it.
+	// TTLHistory records the maximum TTLs that the bucket and its collections have had. It is nil
+	// until a history is first recorded. It is also nil after an older release, which doesn't know
+	// this field, has rewritten the settings.
 	TTLHistory maxttl.History `json:",omitzero"`
 	// TombstoneEdit is as in [publish.Settings].
 	TombstoneEdit time.Time `json:",omitzero"`

@@ -165,8 +165,8 @@ func (c *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 	return c.LoadAgain(ctx, bucket, node)
 }
 
-// LoadAgain recreates a bucket on a node that has lost it, and returns when the copies have been
-// loaded from the node's disk.
+// LoadAgain creates a bucket again on a node whose engine no longer has it, as after a restart. It
+// returns once the engine has loaded the bucket's data from disk.
 func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 	return c.withLock(ctx, bucket, node, func(ctx context.Context) error {
 		config, err := c.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
@@ -185,12 +185,13 @@ func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 // that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
-// refuseFutureCAS makes engines from 8.0 on refuse a write whose CAS is more than 65 minutes ahead,
-// since the vbucket's clock would follow it. Replications aren't affected.
+// refuseFutureCAS is a parameter for CREATE_BUCKET. It makes engines from 8.0 on refuse a write
+// whose CAS lies more than 65 minutes in the future. A CAS is a timestamp, so accepting such a
+// write would push the vbucket's clock forward. Replicated writes are still accepted.
 const refuseFutureCAS = "hlc_invalid_strategy=error;"
 
-// Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to
-// serve clients.
+// Open creates a bucket on a node in such a way that the node can later serve clients from it. It
+// passes the bucket's collections to the engine, and makes sure that the warm-up loads all shards.
 func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
 	collections, err := c.collections(ctx, config.Name, node)
 	if err != nil {
@@ -206,8 +207,9 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	return created, withDirectory(err, config)
 }
 
-// withDirectory names the likely cause if an engine has failed to create a bucket outside its own
-// folder. Engines only report a "generic failure" for a directory that they can't write.
+// withDirectory adds a hint to the error from creating a bucket, if the bucket's directory lies
+// outside the engine's own data folder. The engine probably can't write to that directory, but it
+// only reports a "generic failure" in that case.
 func withDirectory(err error, config cluster.BucketConfig) error {
 	if !errors.Is(err, mcbp.StatusNotStored) || filepath.IsLocal(config.Directory) || config.Directory == "" {
 		return err
@@ -244,11 +246,14 @@ func (c *Creator) collections(ctx context.Context, bucket, node string) (string,
 // vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
-	// Two of the engines' defaults have to be overridden. By default, engines refuse durable writes
-	// with three replicas, and that limit can't be changed once the bucket exists. And engines from
-	// 7.6 on send ten NOOPs a second over every replication, which would be half of the manager's
-	// load on an idle cluster. Values that may contain a user's semicolon come last, because 8.0
-	// engines end a value at the semicolon.
+	// Two of the engine's defaults are overridden here:
+	//   - By default, it refuses durable writes with three replicas. That limit can't be changed once
+	//     the bucket exists.
+	//   - From 7.6 on, it sends ten NOOPs a second over every replication, which would make up half
+	//     of the manager's load on an idle cluster.
+	//
+	// The bucket's name and paths come last, because they may contain semicolons, and an 8.0 engine
+	// ends a value at any semicolon.
 	return settings.EngineParameters(b) + purgeInterval(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
 		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
 		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
@@ -264,8 +269,9 @@ func purgeInterval(b cluster.BucketConfig) string {
 	return fmt.Sprintf("ephemeral_metadata_purge_interval=%d;", min(max(b.QuotaBytes/quotaPerSecond, 2), 60))
 }
 
-// WithConfig calls change with the stored settings. It reads them while it holds the bucket's lock
-// for the node, so that older settings never overwrite newer ones there.
+// WithConfig reads a bucket's stored settings, and passes them to a function that applies them to a
+// node. It holds a lock on that bucket and node throughout, so that a slow caller can't overwrite
+// newer settings on the node with older ones.
 func (c *Creator) WithConfig(ctx context.Context, bucket, node string, change func(context.Context, cluster.BucketConfig) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
@@ -318,12 +324,14 @@ func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	return taken
 }
 
-// checkPublisher returns an error if a node already has a bucket of this name that isn't ours. The
-// sign is a map on the node whose bucket UUID differs from the one in the store. Such a map was
-// published by the node itself, when it ran without a manager. Or it comes from another manager
-// that doesn't mark the engines as its own, so that [Creator.checkOwner] couldn't detect it.
+// checkPublisher returns an error if a node already has a bucket of this name that isn't ours. It
+// detects that from the node's vbucket map, whose bucket UUID then differs from the one in the
+// store. There are two ways for a node to get such a map:
+//   - It has run without a manager, and has published the map itself.
+//   - Another manager uses the node, but doesn't mark engines as its own, so [Creator.checkOwner]
+//     couldn't detect it.
 //
-// A bucket that our own earlier attempt has left behind passes the check, because it has no map.
+// A bucket left behind by our own earlier attempt passes the check, because it has no map.
 func (c *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
 	uuid := published.UUID
 	if uuid == "" {

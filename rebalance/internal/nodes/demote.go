@@ -23,12 +23,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A failed-over node may still be running with active copies. It is in no current map, but clients
-// with an old map would still use it. So its copies are set to dead: once before another copy
-// becomes active, and later whenever the node answers. Clients are then admitted, so that they get
-// NOT_MY_VBUCKET and fetch the new map; a "temporary failure" status would only make them retry.
-// Nothing else is changed: the node keeps its data, and a bucket lost in a restart is not
-// recreated.
+// This file keeps clients from using a node that was failed over but is still running.
+//
+// Such a node is in no current map, but clients with an old map would still use its active copies.
+// So those copies are set to dead: once before a replica is promoted, and again whenever the node
+// answers. The node is then told to accept clients, so that they get NOT_MY_VBUCKET and fetch the
+// new map. A "temporary failure" status would only make them retry.
+//
+// Nothing else is changed. The node keeps its data, and if it has lost a bucket in a restart, that
+// bucket is not recreated.
 
 // Demoter sets copies to the dead state after other nodes have taken over their vbuckets.
 type Demoter struct {
@@ -117,10 +120,13 @@ func (d *Demoter) demoteByAgent(
 // quiesceInterval is the time between two checks of a quiesced node's copies.
 const quiesceInterval = 10 * time.Millisecond
 
-// Quiesce stops writes on a node that is about to be failed over, and polls its copies until the
-// function enough returns true or the timeout expires. A node that admits no clients, because it
-// was restarted, is left unchanged. The result is nil unless writes were stopped. Pass it to
-// [Demoter.Admit] to allow writes again.
+// Quiesce stops writes on a node that is about to be failed over. It then polls the state of the
+// node's copies, and passes each result to the given function, until that function returns true or
+// the timeout expires.
+//
+// Pass the result to [Demoter.Admit] to allow writes again. The result is nil if Quiesce hasn't
+// stopped any writes. That includes a node that was already refusing clients after a restart, which
+// is left unchanged.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {

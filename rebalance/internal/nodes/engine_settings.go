@@ -106,7 +106,8 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// CheckChoice is [settings.CheckChoice] for the servers that are connected.
+// CheckChoice checks an edit of a bucket's settings with [settings.CheckChoice], using the settings
+// that the connected servers have reported.
 func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []string) error {
 	return settings.CheckChoice(before, after, ReportsOf(c.reported.on(after.Name, servers), after))
 }
@@ -163,9 +164,11 @@ func (c *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Runni
 	return nil
 }
 
-// Join creates a bucket on nodes that are about to get copies. A node that still has the bucket may
-// have missed edits, so its settings are corrected first: an outdated maximum TTL would apply to
-// every document that it receives.
+// Join creates a bucket on nodes that are about to get copies of its vbuckets.
+//
+// A node may still have the bucket from an earlier time, and may have missed edits since. Join
+// corrects such a node's settings. Otherwise it could, for example, apply an outdated maximum TTL
+// to every document that it receives.
 func (c *Creator) Join(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
 	made, err := c.TryOnAll(ctx, nodes, config)
 	if err != nil {

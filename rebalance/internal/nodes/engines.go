@@ -44,13 +44,12 @@ const identityKey = "identity"
 // cluster, and leaves them alone until the next adoption takes them over.
 type knownIdentity struct {
 	cluster.ClusterIdentity
-	// An adoption takes over the members' engines, and gives them a new cluster UUID. Former lists
-	// the cluster UUIDs that the engines had before, and FormerNodes lists the members at the time
-	// of the adoption.
+	// Former lists the cluster UUIDs that the engines had before an adoption gave them a new one.
+	// FormerNodes lists the members at the time of that adoption.
 	//
-	// A member that did not answer during the adoption still has its old cluster UUID, so a UUID
-	// from Former is accepted on the nodes in FormerNodes. On any other node, such a UUID means
-	// that the old cluster is still in use.
+	// These fields are for a member that was down during the adoption, and so still has an old UUID.
+	// An old UUID is accepted on the nodes in FormerNodes. On any other node, it means that the old
+	// cluster is still in use.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -86,7 +85,8 @@ type Engines struct {
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
-	// Listed means that the engine has been used as a member, and not just been given an identity.
+	// Listed is true if a manager has used the engine as a cluster member. It is false if the engine
+	// has only been assigned an identity.
 	Listed bool
 	// standalone lists the buckets that the engine has served without a manager since it started.
 	standalone []string
@@ -129,8 +129,8 @@ func (e *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 	return seen, ok && seen.addr == node.Addr
 }
 
-// verify identifies an engine that may have restarted, and returns an error if it is not
-// exclusively ours.
+// verify asks a member's engine for its identity again, since the engine may have restarted. It
+// returns an error if the engine belongs to another cluster, or is shared by two members.
 func (e *Engines) verify(ctx context.Context, name string) error {
 	node, err := e.members.Require(name)
 	if err != nil {
@@ -254,8 +254,8 @@ func (e *Engines) problem(name string) error {
 	return nil
 }
 
-// StandaloneBuckets lists the buckets that these nodes have served without a manager since they
-// started, sorted.
+// StandaloneBuckets returns the sorted names of the buckets that the given nodes have served on
+// their own, without a manager, since they last started.
 func (e *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -431,9 +431,10 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// Accept another cluster's engine if one of our members belongs to that same cluster. A
-		// manager that has lost its store needs all nodes of the old cluster as members before it
-		// can adopt a bucket. Until the adoption, those nodes are left unchanged.
+		// The engine belongs to another cluster. Accept it anyway if one of our members belongs to that
+		// same cluster, which means that we are taking that cluster over. This is how a manager
+		// recovers from the loss of its store: it adds all nodes of the old cluster, and then adopts
+		// their buckets. The nodes aren't changed before the adoption.
 		if !seen.Taken.CouchbaseServer && slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID

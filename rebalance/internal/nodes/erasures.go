@@ -109,13 +109,15 @@ func logResumed(log *slog.Logger, erasure store.Erasure) {
 	log.With("part", "orchestrator", "bucket", erasure.Bucket).Info("erasure_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
 
-// If the store may be an older copy, a pending erasure may have been completed since, and repeating
-// it would delete new documents. But if the store is current, dropping the erasure would bring the
-// old documents back. To tell these cases apart, the manager asks the witnesses: the bucket's
-// servers that have no pending erasure. Whenever a node completes an erasure, the bucket's map gets
-// a new revision. So the erasure is still due if every witness has a map, and none of these maps is
-// newer than the store's. In any other case the pending erasure is cancelled, and no documents are
-// deleted.
+// An erasure is a flush or deletion of a bucket that some nodes have yet to carry out. It poses a
+// dilemma if the store may be an older copy. If the store is indeed old, the erasure may have been
+// completed since, and repeating it would delete new documents. If the store is current, dropping
+// the erasure would bring the old documents back.
+//
+// To tell these cases apart, the manager asks the bucket's servers that have nothing to erase,
+// which are called witnesses. Whenever a node completes an erasure, the bucket's map gets a new
+// revision. So the erasure is still due if every witness has a map, and none of these maps is newer
+// than the store's. In any other case the erasure is cancelled, and no documents are deleted.
 
 // errErasureInDoubt is the reason for postponing a flush or deletion on a node while the store may
 // be outdated. The node's copies are left alone until [Staleness.checkErasures] has found out

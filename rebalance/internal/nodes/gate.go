@@ -26,12 +26,12 @@ type Purpose struct {
 	up bool
 	// engine says how sure we must be that the engine belongs to this cluster.
 	engine engineRule
-	// twoNames allows an engine that is also known under the name of another member.
+	// twoNames allows the use of an engine even if the addresses of two members lead to it.
 	twoNames bool
 	// store says how sure we must be that the store is up to date.
 	store storeRule
-	// left says what to do if the node still has copies that a flush or a deletion of the bucket
-	// should have erased.
+	// left is the rule for a node that has missed a flush or deletion of the bucket, and so still has
+	// the old documents.
 	left leftRule
 	// stranger enables one more check: the node is refused if, while it was disconnected, it has
 	// served a different bucket with the same name. See [Staleness.RefuseStrangers].
@@ -41,25 +41,25 @@ type Purpose struct {
 var (
 	// Look reads a node's state.
 	Look = Purpose{engine: unlessForeign}
-	// Survey is like Look, but skips nodes that are down.
+	// Survey is the purpose of reading the state of a node that is up. Unlike Look, it refuses a node
+	// that is down.
 	Survey = Purpose{engine: unlessForeign, up: true}
-	// Adopt reads the state of nodes that may still belong to another cluster.
+	// Adopt is the purpose of reading a node's state during an adoption. It has no checks, because
+	// the node may still belong to another cluster.
 	Adopt = Purpose{}
-	// Publish is the purpose of the commands that send maps and other configurations to nodes. It
-	// has no checks, because the publisher makes its own before it sends anything: see
-	// [Guard.ForPublisher].
+	// Publish is the purpose of sending maps and other client configurations to nodes. It has no
+	// checks, because the publisher has already checked each node by then: see [Guard.ForPublisher].
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust is the purpose of changing the memory usage at which a cache bucket begins to free
-	// memory. A cache frees memory by deleting documents, so the change needs the same checks as
-	// Erase.
+	// Adjust is the purpose of changing a cache bucket's threshold for freeing memory. A cache frees
+	// memory by deleting documents, so this needs the same checks as Erase.
 	Adjust = Erase
-	// await waits until a node is fully in service.
+	// await is the purpose of waiting until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
-	// Change changes a bucket's copies or collections.
+	// Change is the purpose of changing a bucket's copies or collections.
 	Change = Purpose{store: ifConfirmed}
-	// create creates a bucket on a node.
+	// create is the purpose of creating a bucket on a node.
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
 	// Erase deletes the documents of a flushed or deleted bucket, or unloads a bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
@@ -69,11 +69,12 @@ var (
 	// demoteBeside is like demote, but for a command that goes through the node's agent. The agent
 	// keeps trying while the engine does not answer.
 	demoteBeside = Purpose{engine: unlessForeign, store: ifConfirmed}
-	// quiesce stops the writes on a node that is about to be failed over.
+	// quiesce is the purpose of stopping the writes on a node that is about to be failed over.
 	quiesce = Purpose{engine: ifOurs}
-	// TakeOver takes over the buckets that a node has served without a manager.
+	// TakeOver is the purpose of bringing under the manager's control the buckets that a node has so
+	// far served on its own.
 	TakeOver = Purpose{engine: ifOurs}
-	// Leave removes our identity from the engine of a former member.
+	// Leave is the purpose of removing this cluster's identity from the engine of a former member.
 	Leave = Purpose{engine: unlessForeign}
 
 	// Configure is the purpose of changing a bucket's settings, in the store or on a node.
@@ -85,13 +86,13 @@ var (
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
 	// changeCopies is the purpose of all commands to a bucket worker except Prepare and
-	// EndReplications. It doesn't check the engine's identity, because that was checked for the
-	// Prepare command that began the epoch.
+	// EndReplications. It skips the check that the engine belongs to this cluster, because every
+	// operation begins with a Prepare command, which has already passed that check.
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
-	// publishElse is the purpose of the publisher's work on a node other than sending a bucket's
-	// map, such as reading the node's collections manifest.
+	// publishElse is the purpose of anything that the publisher does on a node besides sending a
+	// bucket's map. An example is reading the node's collections manifest.
 	publishElse = Purpose{engine: unlessForeign, twoNames: true}
 )
 
@@ -113,9 +114,10 @@ type storeRule int
 
 const (
 	anyStore storeRule = iota
-	// unlessNewer refuses buckets whose nodes have, or may have, something newer than the store.
+	// unlessNewer refuses a bucket if there is a sign that the store is outdated, such as a newer map
+	// on a node.
 	unlessNewer
-	// ifConfirmed needs confirmation by a node that the store is up to date.
+	// ifConfirmed refuses a bucket until a node has confirmed that the store is up to date.
 	ifConfirmed
 )
 
@@ -123,7 +125,8 @@ type leftRule int
 
 const (
 	anyLeft leftRule = iota
-	// unlessLeft refuses a node that has copies which still have to be erased.
+	// unlessLeft refuses a node that has missed a flush or deletion of the bucket, and so still has
+	// copies that must be erased.
 	unlessLeft
 	// erasedFirst erases such copies first.
 	erasedFirst
@@ -149,8 +152,8 @@ type nodeFacts struct {
 // the check has found a reason not to use the node, err is that reason. Otherwise err is nil.
 type fact struct {
 	err error
-	// asked means that the result is final: the node has already been queried for it, or there is
-	// no need to query it.
+	// asked is true if the result is final, because the node has already been queried or needn't be.
+	// If it is false, the node has to be queried first.
 	asked bool
 }
 

@@ -18,16 +18,17 @@ import (
 // purposeOfChange returns the checks that a command needs if it changes a bucket.
 func purposeOfChange(command any) Purpose {
 	switch c := command.(type) {
-	// Create loads a bucket on a node. It is allowed during a hold, because an engine only reports
-	// the copies of a loaded bucket, and the copies have to be compared with the store or adopted
-	// to end the hold. But the command must not carry the store's manifest. That manifest may be
-	// outdated, and the engine would drop every collection that it lacks.
+	// Create loads a bucket on a node. It is allowed even while the store may be outdated, because
+	// settling that question requires reading the bucket's copies, and an engine only reports the
+	// copies of a loaded bucket. But the command must not include the store's collections manifest.
+	// That manifest may be outdated too, and the engine would drop every collection that is missing
+	// from it.
 	case enginecmd.Create:
 		if !c.HasManifest {
 			return whileHeld
 		}
-	// DeleteEmpty deletes a bucket that was only created to look for copies, if the node turns out
-	// to have none.
+	// DeleteEmpty is harmless. It only removes a bucket that was loaded to look for copies, and only
+	// if the node has none.
 	case enginecmd.DeleteEmpty:
 		return whileHeld
 
@@ -40,9 +41,10 @@ func purposeOfChange(command any) Purpose {
 			return whileHeld
 		}
 
-	// Prepare only fences out an older operation. Shut only keeps clients out of a node before a
-	// failover, and Admit only undoes a Shut that this manager has sent. Admit has to be allowed
-	// too, or clients would stay shut out until the hold ends.
+	// These commands are harmless even with an outdated store. Prepare only fences out an older
+	// operation, and Shut only keeps clients out of a node before a failover. Admit undoes such a
+	// Shut. If it were refused, clients would stay locked out until the store is known to be up to
+	// date.
 	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
 		return whileHeld
 

@@ -84,8 +84,9 @@ func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluste
 	return config, nil
 }
 
-// keepSettings completes the settings for a new bucket with those of the engines that
-// have it already.
+// keepSettings returns the settings for a bucket that is being created, but that some engines
+// already have. Where the user hasn't specified a setting, it takes the value that those engines
+// are running with.
 func keepSettings(running map[string]Running, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	config, err := WithKindOf(running, asked)
 	groups := byStorage(running)
@@ -118,13 +119,12 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// learnKind fills in the kind and back end of a bucket that an older release took over without
-// storing them. It takes them from the engines' reports, but only if all servers report the same
-// values.
+// learnKind fills in a bucket's kind and storage back end, from the values that its engines report.
+// The store lacks them if an older release has taken the bucket over from standalone nodes.
 //
-// The servers can disagree if one of them has restarted since the bucket was taken over. Without a
-// stored kind, that server has been given the bucket as a persistent one. It would lose its files
-// if another kind were stored now.
+// It does nothing unless all servers report the same values. They can disagree because a server
+// that restarts gets the bucket as a persistent one, as long as no kind is stored. Storing another
+// kind now would make that server lose its files.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

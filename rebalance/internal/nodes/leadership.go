@@ -25,7 +25,8 @@ type Leadership struct {
 	Manager string
 	// Volatile means that the store is lost when the manager exits.
 	Volatile bool
-	// Supersede is the setting of the same name in the configuration.
+	// Supersede makes the manager treat its store as if it had been restored from a backup. It is
+	// copied from the configuration.
 	Supersede bool
 
 	hasRenewed atomic.Bool
@@ -38,8 +39,8 @@ type Leadership struct {
 	// exit reason.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
-	// PendingWrites tracks the goroutine that records why this manager was replaced, so that the
-	// store stays open until the goroutine has ended.
+	// PendingWrites tracks the goroutine that writes to the store when another manager has replaced
+	// this one. The store must stay open until that goroutine has ended.
 	PendingWrites task.Group
 	Log           *slog.Logger
 }
@@ -119,8 +120,9 @@ func (l *Leadership) Lost(to *cluster.ReplacedError) {
 	}
 }
 
-// storeReplaced records that this manager was replaced. Without that record, the manager would lead
-// again after a restart: it would take a later term, although its store is out of date.
+// storeReplaced notes in the store that another manager has replaced this one. Without that note,
+// this manager would simply start a new term after a restart, and lead again with an outdated
+// store.
 func (l *Leadership) storeReplaced(term wire.Term, to *cluster.ReplacedError) {
 	ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 	defer cancel()

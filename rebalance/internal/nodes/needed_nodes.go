@@ -35,8 +35,8 @@ type NeededNodes struct {
 	Names []string
 	// changed delivers changes of node state to [NeededNodes.Explain].
 	changed *actors.Bus[cluster.NodeChanged]
-	// DownTimeout is how long a node may be down before the first move, since it may be restarting.
-	// See also [NeededNodes.FullTimeout].
+	// DownTimeout is how long a rebalance waits for a node that is down, provided that no move has
+	// started yet. The node may just be restarting. See also [NeededNodes.FullTimeout].
 	DownTimeout time.Duration
 }
 
@@ -52,20 +52,22 @@ func DownError(status cluster.NodeStatus, err error) error {
 	return &cluster.NodeDownError{Node: status.Node, Problem: status.Problem, Reason: status.Reason, Err: err}
 }
 
-// Verdict is the effect of a node's state on a rebalance.
+// Verdict says whether a rebalance can continue, given the state of one node.
 type Verdict int
 
 const (
-	// Fine is a node that gives no reason to end the rebalance.
+	// Fine means that the node gives no reason to end the rebalance.
 	Fine Verdict = iota
-	// MayReturn is a node that may just be restarting.
+	// MayReturn means that the node is down, but may just be restarting, so it is worth waiting for.
 	MayReturn
-	// Hopeless is a node that is not worth waiting for.
+	// Hopeless means that the node is down, and the rebalance should fail without waiting for it.
 	Hopeless
 )
 
-// Judge decides what to do about a node, and returns the error if the rebalance has to end. If the
-// node only refuses new connections, moves go on over the existing ones.
+// Judge decides whether a rebalance can continue, given the health of the named node and whether
+// moves have started. Unless the verdict is [Fine], it also returns an error that says that the
+// node is down. A node that merely refuses new connections doesn't end running moves, because they
+// use existing connections.
 func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 	node := n.health.Node(name)
 	err := DownError(NodeStatus(node), nil)
@@ -117,8 +119,9 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 	}, err
 }
 
-// explain annotates an error with the node that is down, if that is the cause. final is false if
-// the health checks may still reveal the cause.
+// explain checks whether an error was caused by a node that is down or full, and if so, adds that
+// cause to the error. The second result is false if it is too early to tell, because the health
+// checks may not have noticed the node's failure yet.
 func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolint:revive // the error is the result
 	var known *cluster.NodeDownError
 	if errors.As(err, &known) {
@@ -185,10 +188,10 @@ func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	return n.DownTimeout
 }
 
-// FullNode tracks whether a full node still makes progress.
+// FullNode tracks whether a node that is out of memory or disk space is still making progress.
 type FullNode struct {
-	// persisted is the sum of the node's persisted seqnos. unpersisted means that the node has
-	// further changes in memory only.
+	// persisted is the sum of the persisted seqnos of the node's copies. The field unpersisted is
+	// true if some copy has changes that aren't on disk yet.
 	persisted   uint64
 	unpersisted bool
 	watch       stall.Watch[string]
@@ -221,15 +224,15 @@ func lostConnection(err error) bool {
 	return errors.Is(err, dcp.ErrSocketClosed) || errors.Is(err, kv.ErrClosed) || errors.As(err, &refused)
 }
 
-// lackOfRoom reports whether err may come from a full node. Engines have no status code for that
-// condition.
+// lackOfRoom reports whether err may mean that a node is out of memory or disk space. This is a
+// guess, because engines have no status code that means only that.
 func lackOfRoom(err error) bool {
 	for _, status := range []mcbp.Status{mcbp.StatusNoMemory, mcbp.StatusTemporaryFailure, mcbp.StatusInternalError} {
 		if errors.Is(err, status) {
 			return true
 		}
 	}
-	// A node without memory for the requests in progress closes the connection.
+	// An engine that runs out of memory for a request closes the connection, so count that too.
 	return errors.Is(err, context.DeadlineExceeded) || lostConnection(err)
 }
 

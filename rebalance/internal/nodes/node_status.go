@@ -58,11 +58,10 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// The disk was full before the engine restarted, and no agent has measured it since. Go
-			// on reporting it as full, but only while the node is failed over. Without a
-			// measurement, only a bucket on the node can show that the disk has room again, and the
-			// node only gets buckets once it has been added back. So the warning has to end at that
-			// point.
+			// The disk was full before the engine restarted, and no agent has measured it since. Keep
+			// reporting it as full while the node is failed over, but no longer. Without an agent's
+			// measurement, the only proof of free space is a bucket that writes to the disk again, and
+			// the node gets no buckets until it has been added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured the disk since; "+
@@ -130,8 +129,8 @@ func (n *Nodes) notReady(ctx context.Context, name string) error {
 	if err := n.Guard.Pass(ctx, await, "", name); err != nil {
 		return err
 	}
-	// The janitor and other operations skip a node that the health monitor takes for gone, so the
-	// caller has to wait until the monitor has reconnected too.
+	// The node answers, but the health monitor may not have noticed yet. Wait until it has, because
+	// the janitor and other operations skip a node that the monitor considers gone.
 	if n.Health.Node(name).Gone() {
 		return errors.New("it answers, but the health check has not reached it again yet")
 	}

@@ -53,7 +53,8 @@ type Options struct {
 	DialLiveness func(node, bucket string) (enginecmd.LivenessConn, error)
 	// HangUp closes the connections to a former member.
 	HangUp func(node string)
-	// BeforeClients must succeed before clients are admitted on a node.
+	// BeforeClients prepares a node for clients. The node isn't allowed to serve them until this
+	// function has succeeded.
 	BeforeClients func(ctx context.Context, node string) error
 	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the
 	// query began.
@@ -70,7 +71,8 @@ type Options struct {
 	Log       *slog.Logger
 }
 
-// Nodes has the assembled parts. Its own methods are those that span several parts.
+// Nodes holds all of this package's components, as created by [New]. Its own methods are the
+// operations that involve several components.
 type Nodes struct {
 	Options
 

@@ -58,7 +58,8 @@ const (
 	retireInterval = 5 * time.Second
 )
 
-// DismissAgents notifies the former agents that have not been tried yet.
+// DismissAgents tells the agents that nodes no longer use to stop replicating. It skips agents that
+// have already failed to answer, which are only retried in the background.
 func (r *Retirer) DismissAgents(ctx context.Context) {
 	r.mu.Lock()
 	untried := slices.DeleteFunc(slices.Clone(r.members.Latest().FormerAgents), func(a catalog.FormerAgent) bool { return r.tried[a] })
@@ -82,7 +83,9 @@ func (r *Retirer) retry(ctx context.Context) {
 	}
 }
 
-// try makes one attempt for each agent and engine, and forgets those that can do no more harm.
+// try makes one attempt to stop each of the given former agents, and to set the copies on each of
+// the given former engines to dead. Where it succeeds, it removes the agent or engine from the
+// store, so that it isn't tried again.
 func (r *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines []catalog.FormerEngine) {
 	if len(agents)+len(engines) == 0 {
 		return
@@ -227,9 +230,9 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed
 	docs, err := r.buckets.List(ctx)
 	for _, doc := range docs {
-		// The node's former address and its current one may lead to the same engine, which must not
-		// be demoted. Pass makes sure that the engine at the current address has been identified,
-		// so that NamesOf below can detect that case.
+		// Don't demote the engine if the node still uses it, which is the case if its former and
+		// current addresses lead to the same engine. Pass identifies the engine at the current address,
+		// so that NamesOf can then detect this.
 		if err := r.guard.Pass(ctx, demote, doc.Name, member.Name); err != nil {
 			return err
 		}

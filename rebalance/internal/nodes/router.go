@@ -79,7 +79,7 @@ func (r *Router) Worker(bucket, node string) *actors.PID { return r.hostOf(node)
 // Limit returns the timeout of a command.
 func (r *Router) Limit(c workercmd.Command) time.Duration { return r.Local.Limit(c) }
 
-// Count sets the vbuckets whose traffic to a node counts as move traffic.
+// Count selects the vbuckets whose streams into a node are counted as the traffic of moves.
 func (r *Router) Count(bucket, node string, vbs []uint16) { r.hostOf(node).Count(bucket, node, vbs) }
 
 // CountNothing stops counting move traffic.
@@ -88,7 +88,7 @@ func (r *Router) CountNothing() {
 	r.Remote.CountNothing()
 }
 
-// Carried returns the traffic of all moves so far.
+// Carried returns how many bytes all moves have transferred so far.
 func (r *Router) Carried() uint64 { return r.Local.Carried() + r.Remote.Carried() }
 
 // Buckets returns the buckets that have a worker on a node, in no particular order.

@@ -52,8 +52,9 @@ type Staleness struct {
 	mu    sync.Mutex
 	known map[string]*bucketStaleness
 
-	// The field ours is a set of [bucketOn] keys. A key means that the node was checked for having
-	// served another bucket with the same name, and has stayed connected since that check.
+	// The field ours caches the results of [Staleness.RefuseStrangers], as a set of [bucketOn] keys.
+	// A key is present if the node hasn't served a different bucket with the same name. It is removed
+	// when the connection to the node is lost.
 	ours sync.Map
 	// The field opened is a set of [bucketOn] keys. A key means that the bucket was created on the
 	// node only to inspect its copies, and that the inspection was interrupted.
@@ -65,15 +66,16 @@ type Staleness struct {
 
 // bucketStaleness summarises the nodes' answers about one bucket.
 type bucketStaleness struct {
-	// answered is the set of nodes that have been asked for their map, and have nothing newer than
-	// the store.
+	// answered is the set of nodes that have reported their map, and have nothing newer than the
+	// store.
 	//
-	// compared means that the store has been confirmed as up to date. Either one of those nodes has
-	// a map, or the nodes' copies have been found to match the store.
+	// compared is true once the store is known to be up to date. That needs positive evidence: either
+	// one of those nodes actually has a map, or the nodes' vbucket copies match the stored map.
 	answered map[string]bool
 	compared bool
 	hold     error
-	// rival means that another manager replicates the bucket, and may change its map.
+	// rival is true once there is a sign that another manager is working on this bucket, and so may
+	// change its map.
 	rival bool
 }
 
@@ -93,11 +95,12 @@ func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint
 	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns the cached result of checking whether the store is up to date for a bucket. Its
-// error says why the bucket must not be changed.
+// fact returns the cached result of the check whether the store is up to date for a bucket. If the
+// bucket must not be changed, the result's error says why.
 //
-// Set getsMap if the given node is about to be sent our map. The result then only counts as final
-// if that node has already reported its own map, which might be newer than ours.
+// Set getsMap if our map is about to be sent to the given node. That would overwrite the node's own
+// map, which might be newer. So the result is then marked as incomplete until that node has
+// reported its map.
 func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,9 +108,9 @@ func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	return fact{err: staleness.problem(), asked: staleness != nil && (!getsMap || staleness.answered[node])}
 }
 
-// ask is like [Staleness.Check], but stricter. If no node has a map that confirms the store, ask
-// fails with [ErrNotCompared] until [Staleness.Compare] has checked the store against the nodes'
-// copies.
+// ask is like [Staleness.Check], but also requires positive evidence that the store is up to date.
+// If no node has a map at all, ask fails with [ErrNotCompared] until [Staleness.Compare] has
+// checked the store against the nodes' vbucket copies.
 func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	if _, err := s.buckets.Look(ctx, bucket); err != nil {
 		return err
@@ -131,9 +134,9 @@ var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
 // reported which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
 
-// Check finds out whether the store is outdated for a bucket. It asks the nodes for their maps,
-// except for nodes that have answered before. If the bucket must not be changed, Check returns the
-// reason.
+// Check finds out whether the store is outdated for a bucket, by comparing the stored map with the
+// maps on the nodes. It only queries nodes that haven't reported their map before. It returns an
+// error if the bucket must not be changed.
 func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	staleness, before := s.snapshot(bucket)
 	var ask []string
@@ -168,8 +171,7 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 			return err
 		}
 	}
-	// Read staleness.hold now, because other goroutines may access staleness once add has stored
-	// it.
+	// Read the result before calling add, which shares staleness with other goroutines.
 	hold := staleness.hold
 	s.add(bucket, staleness)
 	return hold
@@ -196,10 +198,11 @@ func (s *Staleness) Confirm(ctx context.Context, bucket string) error {
 }
 
 // snapshot returns a copy of what is known about a bucket, as the starting point for a new check.
-// The copy's field hold is nil, because the new check decides it afresh.
+// The copy doesn't include the previous verdict, because the new check reaches its own.
 //
-// If the last check found that some node has newer state than the store, the second result is that
-// check's error. The copy then lists that node as not having answered, so that it is asked again.
+// If the previous check found a node with a newer map than the store, snapshot also returns that
+// check's error. It removes that node from the set of those that have answered, so that the node is
+// asked again.
 func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -228,7 +231,8 @@ func (s *Staleness) readStored(ctx context.Context, bucket string) (stored store
 	return stored, err
 }
 
-// add stores the result of a check, merged with those of concurrent checks.
+// add caches the result of a check of a bucket. Other checks may have finished meanwhile, so it
+// merges the result with theirs.
 func (s *Staleness) add(bucket string, staleness *bucketStaleness) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -239,7 +243,9 @@ func (s *Staleness) add(bucket string, staleness *bucketStaleness) {
 	s.known[bucket] = staleness
 }
 
-// Trust records that nodes have nothing newer than the store, and that their copies match it.
+// Trust marks the store as up to date for a bucket, without asking the given nodes for their maps.
+// The caller must know that those nodes have nothing newer, and that their copies match the stored
+// map.
 func (s *Staleness) Trust(bucket string, nodes ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -262,13 +268,14 @@ func (s *bucketStaleness) problem() error {
 	}
 }
 
-// Compare checks the store against the nodes' vbucket copies, for a bucket whose nodes have no map
-// that could confirm the store. The store counts as outdated if a vbucket is active on a node that
-// is in neither its stored chain nor its chain in the last target map. This comparison is made
-// once, before the janitor first decides anything about the bucket.
+// Compare checks whether the store is outdated for a bucket of which no node has a map, as after
+// all engines have restarted. It uses the nodes' vbucket copies instead. The store is outdated if a
+// vbucket is active on a node where the store doesn't expect it, neither in its current chain nor
+// as the target of a move. This check is made once, before the janitor first decides anything about
+// the bucket.
 //
-// In addition, every call checks whether engines have swapped addresses, which can happen in any
-// restart.
+// Compare also checks whether engines have swapped addresses. It does that on every call, because
+// any restart can cause a swap.
 func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
 	if hold := checkSwappedAddresses(doc, s.members.All(), answers); hold != nil {
 		s.mu.Lock()
@@ -310,9 +317,11 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 	return staleness.hold
 }
 
-// activeElsewhere returns, by node, the high seqnos of active copies on members that are not
-// servers of the bucket: those members may have become servers after the store was copied. An
-// engine only reports the files of buckets that it has loaded, so activeElsewhere creates the
+// activeElsewhere looks for active copies of a bucket on the members that, according to the store,
+// don't serve that bucket. If the store is outdated, those members may have become servers since.
+// It returns the copies' high seqnos, by node and vbucket.
+//
+// An engine only reports the files of buckets that it has loaded. So activeElsewhere creates the
 // bucket on each such member, and deletes it again if there are no copies.
 func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
 	config, err := s.creator.Config(ctx, doc.Name)
@@ -344,9 +353,9 @@ func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (m
 	return active, nil
 }
 
-// CopiesLeftOn returns the copies of a bucket that are left on a node that is not one of its
-// servers. It has to open the bucket to see them, and deletes the bucket again if there are none.
-// If the call is interrupted, the next call deletes the bucket.
+// CopiesLeftOn returns the copies of a bucket on a node that isn't one of the bucket's servers. It
+// has to load the bucket on that node to see them. If there are none, it deletes the bucket from
+// the node again. If it is cancelled before it can clean up, the next call does so.
 func (s *Staleness) CopiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
 	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) {
@@ -459,6 +468,6 @@ func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) erro
 	return err
 }
 
-// handleDisconnect records that the connection to a node was lost: another engine may come back at
-// its address.
+// handleDisconnect forgets that a node has passed [Staleness.RefuseStrangers], after the connection
+// to the node was lost. The engine that next answers at its address may be a different one.
 func (s *Staleness) handleDisconnect(at bucketOn) { s.ours.Delete(at) }

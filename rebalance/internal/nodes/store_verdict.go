@@ -19,17 +19,18 @@ import (
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version
-	// restored means that the store was restored from a backup, and that the map hasn't been
-	// confirmed as up to date since. In that case the field version holds the version that the map
-	// had in the backup.
+	// restored is true if the store was restored from a backup, and the map hasn't been confirmed as
+	// up to date since. The field version is then the map's version in the backup.
 	restored bool
-	// generation is the store's generation, which no other manager shares.
+	// generation identifies this incarnation of the store, and is part of each map that is published
+	// from it. No other manager uses the same generation.
 	generation uint64
 	// revision is the current revision of the bucket's document.
 	revision uint64
 }
 
-// covers reports whether a node's map is one that this store has published.
+// covers reports whether a map that a node has reported belongs to this bucket, and is no newer
+// than the stored map.
 func (m storedMap) covers(published publish.Published) bool {
 	latest := m.version
 	if published.Epoch == m.generation {
@@ -38,10 +39,11 @@ func (m storedMap) covers(published publish.Published) bool {
 	return published.UUID == m.uuid && !published.Version().Newer(latest)
 }
 
-// judge compares the maps that the nodes have reported with the store, and sets s.hold if the
-// bucket must not be changed. asked lists the nodes that were queried, and answers has the maps of
-// those that replied. If the previous check found that a node has newer state than the store, the
-// last parameter is that check's error.
+// judge compares the nodes' maps with the store. If the bucket must not be changed, it sets s.hold
+// to the reason.
+//
+// It takes the list of nodes that were queried, and the maps of those that replied. The last
+// parameter is the error from the previous check, if that check found a node with a newer map.
 func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
@@ -84,8 +86,9 @@ func (m storedMap) isStillOlder(verdict *cluster.StoreOlderError) bool {
 	return hadNewerMap && !wasAdopted
 }
 
-// checkSwappedAddresses returns an error if engines have swapped addresses. For each active vbucket
-// an engine stores the chain, which begins with the engine's own name.
+// checkSwappedAddresses returns an error if the members' addresses lead to each other's engines. It
+// can tell which member an engine really is, because an engine stores the replication chain of each
+// of its active vbuckets, and that chain begins with its own node name.
 func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers map[string]workercmd.Copies) error {
 	found := map[string]string{} // maps an engine's own name to the member whose address now leads to it
 	for _, node := range nodes {

@@ -23,8 +23,8 @@ import (
 // that it is supposed to serve. A node that returns to the cluster loads its buckets before it is
 // supposed to serve any.
 type Warmups struct {
-	// Total means that the user has set Limits.Ready, which then limits the total
-	// duration of a warm-up.
+	// Total is true if the user has set Limits.Ready. That timeout then applies to the whole warm-up,
+	// rather than to the time without progress.
 	Total bool
 
 	send   enginecmd.Send
@@ -44,8 +44,9 @@ type warmup struct {
 	idle     time.Duration
 }
 
-// An engine that abandons its warm-up only says so in its log, and goes on reporting it as running.
-// So a warm-up without progress for warmupStalled gets the remark stalledWarmup.
+// An engine that abandons its warm-up only says so in its log, while its statistics still show the
+// warm-up as running. So if a warm-up makes no progress for warmupStalled, the message
+// stalledWarmup is added to its description.
 const (
 	warmupStalled = 30 * time.Second
 	stalledWarmup = "the warm-up makes no progress, so look for a damaged file in the engine's log, as the runbooks describe"
@@ -88,8 +89,9 @@ func (w *Warmups) isStalled(at bucketOn) bool {
 
 var errNotLoading = errors.New("the bucket is not being loaded")
 
-// read queries the progress of a warm-up, and remembers the answer. If only the disk's counters
-// are missing, it returns the rest with the error.
+// read queries an engine for the progress of a warm-up, and caches the result. If the engine
+// reports its warm-up statistics but not its disk I/O counters, read returns the partial result
+// together with the error.
 func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
 	stats, err := StatsOn(ctx, w.send, w.limits.Query, at.node, at.bucket, "warmup")
 	if err != nil {

@@ -71,10 +71,11 @@ type watcher struct {
 	limits    *cluster.Limits
 	log       *slog.Logger
 	publisher *publish.Publisher
-	// maintenance keeps lost buckets from being recreated while a maintenance window is open.
+	// maintenance says whether a maintenance window is open. During a window, the watcher doesn't
+	// recreate the buckets of restarted engines.
 	maintenance *catalog.MaintenanceWindow
-	// back is called when a node can be reached again. It cancels the backoff of all attempts to
-	// reach that node.
+	// back is called when a node can be reached again, so that everything that is waiting to
+	// reconnect to that node retries at once.
 	back     func(node string)
 	returned *actors.Bus[NodeReturned]
 
@@ -87,7 +88,8 @@ type nodeWatch struct {
 	bucketOn
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// admitted means that the janitor has admitted clients while the node was being queried.
+	// admitted is set when the janitor lets clients use the bucket on this node. It shows that the
+	// reply to a concurrent query, which may say that the node refuses clients, is out of date.
 	admitted atomic.Bool
 	// admission signals that the janitor has admitted clients.
 	admission chan struct{}
@@ -245,7 +247,8 @@ func (w *nodeWatch) run(ctx context.Context) {
 // also let clients in.
 const admissionInterval = 2 * time.Second
 
-// awaitAdmission tells the publisher when the node admits clients.
+// awaitAdmission waits until the node accepts clients' requests for the bucket, and then notifies
+// the publisher.
 func (w *nodeWatch) awaitAdmission(ctx context.Context) {
 	for {
 		select {

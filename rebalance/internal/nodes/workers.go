@@ -210,8 +210,8 @@ func (w *Workers) Query(ctx context.Context, bucket string, nodes []string) (map
 	return w.queryAll(ctx, bucket, nodes, workercmd.Query{})
 }
 
-// Replication returns the state of the stream into a copy. It is empty if the bucket has no worker
-// on the node.
+// Replication returns the state of the DCP stream that feeds a node's copy of a vbucket. It returns
+// the zero value if the bucket has no worker on that node.
 func (w *Workers) Replication(ctx context.Context, timeout time.Duration, bucket, node string, vb uint16) (workercmd.Replication, error) {
 	if w.router.Worker(bucket, node) == nil {
 		return workercmd.Replication{}, nil

@@ -26,15 +26,15 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the cluster may have kept running on the nodes listed in the field
-	// without, before those nodes were lost. A manager on one of their machines may then have made
-	// changes that this store doesn't know of.
+	// disaster is true if the cluster may have kept running on the skipped nodes before those nodes
+	// were lost. A manager on one of their machines may then have made changes that this store
+	// doesn't know of.
 	disaster bool
 	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
 	from   string
-	// holders are the nodes whose map belongs to the same bucket, and comes from the same store, as
-	// the newest map.
+	// holders are the nodes that have some revision of that map. That is, their map is for the same
+	// bucket UUID, and was published from the same store.
 	holders []string
 }
 
@@ -87,7 +87,8 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
-	// A failure is only logged, because a running manager tries again.
+	// Send the bucket's collections to its servers. A failure doesn't fail the adoption, because the
+	// manager retries this in the background.
 	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil {
 		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
 	}
@@ -195,8 +196,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		switch {
 		case known.Active() == node && len(lists.Exclude(known, members...)) == 0:
 			doc.Map[vb] = known.Aligned(doc.Replicas + 1)
-		// The engine's chain names a different active than this node, so it was written by a
-		// manager that used other names for the nodes. Rebuild the chain from the copies instead.
+		// The chain stored with an active copy should begin with this node's name. If it doesn't, it
+		// was written by a manager that used other node names, and is useless. Rebuild the chain from
+		// the nodes that have replicas instead.
 		case len(known) > 0 && known.Active() != node:
 			replicas := replicasOf(uint16(vb), settings.NamesOf(a.Members.Active()), answers)
 			doc.Map[vb] = append(vbmap.Chain{node}, replicas...).Aligned(doc.Replicas + 1)
@@ -264,8 +266,8 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if !known {
 		stored = nodes.StoredConfig{}
 	}
-	// If the engines have a higher maximum TTL than the store, an edit that the store doesn't know
-	// of has raised it. Record the increase, as that edit would have done. Its time is unknown.
+	// If the engines have a higher maximum TTL than the store, it was raised after the store was
+	// copied. Record the increase, as the original edit did, except that its time is unknown.
 	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}

@@ -15,11 +15,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// If no node has a map, an adoption has to work out the map from the vbucket copies on the nodes.
-// This file reads those copies. It reads them from all members, because the store may be wrong
-// about which members are servers, and even about which are failed over. The drawback is that a
-// node that really is failed over may still report the active copies that it had before the
-// failover.
+// If no node has a map, an adoption has to reconstruct the map from the vbucket copies on the
+// nodes. This file reads those copies.
+//
+// It reads them from all members, even failed-over ones, because an outdated store may be wrong
+// about which members are in use. That has a drawback: a node that really was failed over may still
+// report active copies that have since been replaced.
 
 // nodeCopies has the copies on one node, by vbucket.
 type nodeCopies = map[uint16]kv.VBucketInfo

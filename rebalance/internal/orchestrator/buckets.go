@@ -126,8 +126,8 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
 			return err
 		}
-		// UndoCreate may have failed on a node, which then still has the bucket with the wrong
-		// settings. Compare the settings on all nodes again to detect that.
+		// If UndoCreate has failed on a node, that node still has the bucket with the wrong settings.
+		// Detect that by reading and comparing the settings of all nodes once more.
 		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil {
 			return err
 		}
@@ -509,9 +509,9 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	return slices.Concat(limits, settings.DurabilityLimits(config.BucketSettings, doc.Replicas), oversized), err
 }
 
-// LimitsOf returns the warnings about a bucket's numbers of vbuckets and replicas. They are a
-// subset of those from [Control.BucketLimits]. LimitsOf omits the warnings about the bucket's kind,
-// minimum durability and quota, which the status gets elsewhere.
+// LimitsOf returns the warnings that are due to a bucket's number of vbuckets or replicas. Unlike
+// [Control.BucketLimits], it doesn't warn about the bucket's kind, minimum durability or quota,
+// because the cluster's status gets those warnings from another source.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Refusing(doc))
 }

@@ -15,12 +15,13 @@ type callers struct {
 }
 
 type (
-	// operationCall asks for a failover or a change of members. No other operation may run at the
-	// same time.
+	// operationCall asks the orchestrator to run a failover or a change of members, while no other
+	// operation runs.
 	operationCall struct {
 		// failing are the nodes to fail over. It is empty for a change of members.
 		failing []string
-		// work runs outside the mailbox, and returns the answer.
+		// work performs the operation, and returns the answer for the caller. It runs in its own
+		// goroutine, so that the orchestrator can keep handling messages.
 		work func(ctx context.Context) (any, error)
 	}
 	operationEnded struct {
@@ -47,8 +48,8 @@ func (cs *callers) newID() int {
 	return cs.last
 }
 
-// begin starts an operation, which sends operationEnded when it is done. Its work only begins once
-// prepare has succeeded.
+// begin runs an operation in the background. It first calls prepare, and only does the operation's
+// work if that succeeds. In either case, the orchestrator then receives an operationEnded message.
 func (cs *callers) begin(c *actors.Context, op operation, prepare func(context.Context) error) {
 	work := cs.operations[op.ID].work
 	delete(cs.operations, op.ID)

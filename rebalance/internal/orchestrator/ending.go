@@ -86,11 +86,11 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 			continue
 		}
 		o.log.Warn("node_not_removed", "node", name, "err", err)
-		// In two cases, the rebalance doesn't fail although the node remains:
+		// The node couldn't be removed. That fails the rebalance, except in two cases:
 		//
 		//   - The rebalance only covered some buckets, and the other buckets still use the node.
-		//   - The rebalance is part of a reconciliation, whose next step tries the removal again
-		//     and reports the result.
+		//   - The rebalance is one step of a reconciliation. The next step tries the removal again, and
+		//     reports the result.
 		isExpected := len(order.Buckets) > 0 && errors.As(err, new(*cluster.NodeInUseError))
 		if failure == nil && !isExpected && order.Kind != rebalancer.Reconciliation {
 			failure = fmt.Errorf("node %s was not removed: %w", name, err)
@@ -127,10 +127,9 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
-	// The janitor has reserved the old copies on returning nodes, which means that it doesn't
-	// delete them, in case a move can reuse them. End those reservations, unless the rebalance
-	// failed because of diverged copies. In that case the operator will decide about the diverged
-	// copies, and then start the rebalance again.
+	// Let the janitor delete the old copies on returning nodes now. It has kept them in case a move
+	// could reuse them. But if the rebalance has failed because those copies have diverged, keep
+	// them: the operator has to decide about them, and will then start the rebalance again.
 	if !errors.As(report.Err, new(*cluster.DivergedCopies)) {
 		o.Janitor.EndReservations()
 	}

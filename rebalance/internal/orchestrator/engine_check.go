@@ -89,9 +89,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.newID = found.Engine
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
-	// Normally, an engine that has already served as a member, and has a different ID than this
-	// node's engine, must belong to another node. That doesn't hold for a change that comes from
-	// [Control.FollowNodes]. The node's engine may have restarted at another member's former
+	// An engine that has already served as a member under another ID normally belongs to another
+	// node, and is refused. Skip that rule for [Control.FollowNodes], where several nodes may have
+	// changed addresses at once. This node's engine may have restarted at another member's old
 	// address, and the manager may have used it there under that member's name.
 	if change.isFollowed {
 		facts.usedAsMember = false
@@ -126,10 +126,12 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 // probeTimeout is short, because nothing usually answers at a node's old address.
 const probeTimeout = time.Second
 
-// checkPorts checks that a node's other ports lead to the engine that has answered. The manager
-// reaches an engine through its agent or its system port, but clients use the node's address, and
-// other nodes use its system port. The first result describes a port that leads to another engine,
-// or is "" if there is none. The second result maps each unresponsive address to its error.
+// checkPorts checks that all of a node's addresses lead to the same engine. They may not, because
+// the manager reaches the engine through its agent or its system port, while clients use the node's
+// address, and other nodes use its system port.
+//
+// If a port leads to a different engine, the first result describes the mismatch. Otherwise it is
+// "". The second result has the error for each address that doesn't respond.
 func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {
@@ -204,13 +206,12 @@ func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// lacksCopies checks whether an engine has the vbucket copies of the member with the given name. It
-// returns "" if so, and otherwise says why not. The engine is reached under a temporary node name,
-// which is the third parameter. If the engine has restarted, lacksCopies waits for its warm-up.
+// lacksCopies checks whether an engine has the vbucket copies of the named member. It returns "" if
+// so, and otherwise an explanation. The parameter at is a temporary node name that leads to the
+// engine. If the engine has just restarted, lacksCopies waits for its warm-up.
 //
-// The last parameter lists other members that the engine might belong to. The check also fails if
-// the states of the engine's copies match what the map assigns to one of those members better than
-// what it assigns to the named member.
+// The last parameter lists other members to which the engine might belong. If the engine's copies
+// fit the stored map better for one of those members than for the named one, the check fails too.
 func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {

@@ -16,11 +16,11 @@ type addressFacts struct {
 	// oldID is the last known ID of the node's engine, and newID that of the engine that was found.
 	// Either is empty if it is unknown.
 	oldID, newID string
-	// oldAnswers means that the node's engine can still be reached the way it was before the
-	// change.
+	// oldAnswers is true if the node's engine still answers at its old address, or through its old
+	// agent.
 	oldAnswers bool
-	// exchanged means that, in the same edit, the node takes another node's address, or another
-	// node takes this node's address.
+	// exchanged is true if the edit passes an address from one node to another, and this node is one
+	// of the two.
 	exchanged bool
 	// usedAsMember means that the engine that was found has served as a member since it started.
 	usedAsMember bool
@@ -29,7 +29,8 @@ type addressFacts struct {
 	// change.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
-	// mismatch and unreachable are the results of [Control.checkPorts].
+	// mismatch and unreachable come from [Control.checkPorts]. They describe a port of the node that
+	// leads to a different engine, and the ports that don't respond.
 	mismatch    string
 	unreachable map[string]error
 	// probed means that the manager has asked the node's new agent to check the node's old address.
@@ -43,10 +44,12 @@ type addressVerdict int
 const (
 	// refuseAddress rejects the address. It is returned together with an error.
 	refuseAddress addressVerdict = iota
-	// sameEngine accepts the address: the engine there has the node's ID.
+	// sameEngine accepts the new address, because the engine there has the same ID as the node's
+	// engine.
 	sameEngine
-	// probeOldAddress asks the caller to probe the old address, set probed and oldRuns, and call
-	// decide again. The probe takes time, so it is skipped if it can't affect the verdict.
+	// probeOldAddress means that the verdict depends on whether an engine still runs at the old
+	// address. The caller must check that, record the result in the fields probed and oldRuns, and
+	// call decide again. The check is slow, so it is only requested when it matters.
 	probeOldAddress
 	// compareCopies means that the engine may be the node's own after a restart. To find out, the
 	// caller has to compare the engine's vbucket copies with those that the node should have.
@@ -85,9 +88,9 @@ func (f *addressFacts) decide() (addressVerdict, error) {
 	return compareCopies, nil
 }
 
-// newPortError returns why an address or system port that the edit changes can't be reached. An
-// unchanged address or port is allowed to be unreachable, for example because applications have
-// used up its connections.
+// newPortError returns an error if the edit gives the node a new address or system port that can't
+// be reached. Ports that the edit doesn't change are allowed to be unreachable, for example because
+// applications have used up their connections.
 func (f *addressFacts) newPortError() error {
 	var addr, system error
 	if f.to.Addr != f.from.Addr {

@@ -74,8 +74,9 @@ func (c *Control) hasDataOf(ctx context.Context, member, trial string) (bool, er
 	return false, err
 }
 
-// hasBranchOf is hasDataOf for one bucket. It takes a history branch that one of the member's
-// copies is known to have, and looks for that branch's UUID in the engine's failover log.
+// hasBranchOf reports whether the engine that is reached under the temporary name trial has the
+// member's data for one bucket. It takes a failover UUID that one of the member's copies is known
+// to have, and looks for it in the engine's failover log for that vbucket.
 func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, trial string) (bool, error) {
 	branch, err := c.Janitor.Repairer.Sample(ctx, doc, member)
 	if err != nil || branch.UUID == 0 {
@@ -92,9 +93,10 @@ func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, 
 	}), err
 }
 
-// releaseAgent makes the agent that was reached under the temporary name trial leave the cluster
-// again. That is necessary because an agent joins a cluster just by answering the cluster's
-// manager. If the agent turns out to be the member's own, it stays in the cluster.
+// releaseAgent undoes a side effect of checking a member's new address. Any agent that answers the
+// manager thereby joins its cluster. So releaseAgent tells the agent that was contacted, under the
+// temporary name trial, to leave the cluster again, unless it has turned out to be the member's own
+// agent.
 func (c *Control) releaseAgent(ctx context.Context, member, trial string) {
 	own, _ := c.Router.Remote.Peer(member)
 	tried, _ := c.Router.Remote.Peer(trial)

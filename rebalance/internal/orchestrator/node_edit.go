@@ -75,16 +75,18 @@ type addressChange struct {
 	// at the new addresses. gaveID means that the engine at the new address had no ID, and was
 	// given one.
 	sameEngine, sameAgent, gaveID bool
-	// isFollowed means that the change comes from [Control.FollowNodes], which is given the
-	// addresses of all nodes at once. isVacated means that the same call assigns this node's old
-	// address to another node. isDisplaced means that this node only moves to free its address for
-	// another node: its new address is a placeholder that leads nowhere.
+	// These flags are only set by [Control.FollowNodes], which changes the addresses of all nodes at
+	// once:
+	//   - isFollowed: the change comes from that method.
+	//   - isVacated: another node gets this node's old address in the same call.
+	//   - isDisplaced: this node only moves to free its address for another node. Its new address is
+	//     a placeholder that leads nowhere.
 	isFollowed, isVacated, isDisplaced bool
 }
 
-// leavesEngine reports whether the node gets both a new address and another engine, so that its old
-// engine might still be running at the old address. The manager can't rule that out. Whoever
-// requests the change has to guarantee that the old engine and its agent have stopped.
+// leavesEngine reports whether the node moves to a different engine at a new address. Its old
+// engine might then still be running at the old address, which the manager can't rule out. So
+// whoever requests the change has to guarantee that the old engine and its agent have stopped.
 func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
 // trial returns the node at its new addresses under a temporary name, because its own name still
@@ -242,11 +244,11 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 }
 
 // stopReplications stops the replications into a node whose address is about to change. Otherwise
-// the node's old and new agent would keep closing each other's replications.
+// the node's old and new agents would keep closing each other's connections.
 //
-// If the old agent doesn't answer and the node gets another engine, the change can still go ahead.
-// In that case stopReplications waits until the manager's session with the old agent has expired,
-// because the agent then drops the commands that it has queued.
+// If the old agent doesn't answer, but the node moves to a different engine, the change can still
+// go ahead. stopReplications then waits until the old agent's session with the manager has expired.
+// At that point the agent discards any commands that it still has queued.
 func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
 	defer c.Janitor.Repairer.StreamsInterrupted(name)
@@ -257,8 +259,8 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		// Don't try to stop the workers through an agent that isn't connected. They carry on with
-		// the node's new address.
+		// The old agent isn't connected, so it can't be told to stop the workers. Go ahead without
+		// that, if the node keeps the same agent or moves to a different engine.
 		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) {
 			err = errAgentSilent
 			break

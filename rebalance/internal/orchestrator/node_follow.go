@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// A real change of address for this node may be running at the same time, and would use the
-		// same temporary name. Add a suffix to keep the two apart.
+		// This method only probes the address. A real change of this node's address may be running at
+		// the same time under the same temporary name, so add a suffix to keep the two apart.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
@@ -49,8 +49,9 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	return silent, context.Cause(ctx)
 }
 
-// trialContext returns the context for querying nodes at their wanted addresses. It takes at most
-// half of the time that ctx has left, so that the caller can still act on the answers.
+// trialContext returns a context for checking whether nodes answer at their new addresses. Its
+// timeout is at most half of the time that ctx has left, so that the caller has time to act on the
+// result.
 func trialContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	timeout := nodes.IdentifyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -121,15 +122,15 @@ func displace(from cluster.Node) addressChange {
 	return addressChange{from: from, to: to, isDisplaced: true}
 }
 
-// possible returns the changes of address that can be carried out: those whose nodes have no entry
-// in the map refused.
+// possible returns the changes of address that can be carried out. The parameter refused maps the
+// names of nodes to the reasons why their changes were refused, and those changes are left out.
 //
-// If such a change takes the address of another member, that member has to make way. The result
-// then also has a change that gives that member a placeholder address.
+// If a node moves to an address that another member still has, that member must make way. The
+// result then includes a change that gives the member a placeholder address.
 //
-// But a node without data can't take the address of a member with data. The only proof that a node
-// has really moved to an address is that its vbucket copies are found there, and this node has
-// none. possible refuses such a change, and adds the reason to the map refused.
+// There is one exception: a node without data may not displace a member with data. The only proof
+// that a node has really moved is that its copies are found at the new address, and such a node has
+// none. Its change is added to the refused ones.
 func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges

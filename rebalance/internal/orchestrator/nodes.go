@@ -158,8 +158,8 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		return err
 	}
 	c.log.Info("node_added_back", "node", name)
-	// The node may still be a server of some buckets, if its failover was refused for some of their
-	// vbuckets. Start the workers of those buckets on the node.
+	// A failover can be refused for some vbuckets, in which case the node is still a server of their
+	// buckets. Start those buckets' workers on the node again.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
 			err = errors.Join(err, c.Workers.Start(ctx, doc.Name, []string{name}))
@@ -203,7 +203,8 @@ func (c *Control) withWarning(ctx context.Context, report cluster.FailoverReport
 	return &report
 }
 
-// AsFailover stops any running operation, and then runs work as a failover of the given nodes.
+// AsFailover stops any running operation, and then calls the given function. While that function
+// runs, the orchestrator treats it as a failover of the given nodes, and starts no other operation.
 func (c *Control) AsFailover(ctx context.Context, nodes []string, work func(context.Context) (any, error)) (any, error) {
 	return c.orchestrator().Call(ctx, operationCall{failing: nodes, work: work})
 }
@@ -292,8 +293,9 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 		return nil, errBucketBeingCreated
 	}
 	nodes = lists.Union(nodes)
-	// Force makes Check accept a failover that promotes copies on nodes that are out of memory or
-	// disk space. A graceful failover begins with a rebalance, which checks for such nodes itself.
+	// Force skips the check that the replicas to be promoted are on nodes with enough memory and disk
+	// space. That check is redundant here, because a graceful failover begins with a rebalance, which
+	// makes the same check.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
@@ -378,8 +380,8 @@ func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 	return nil
 }
 
-// mergeNames is for two member names that lead to the same KV engine. In a bucket's servers and
-// maps, it replaces the first of the two names with the second.
+// mergeNames renames a node in a bucket's list of servers and in its maps, from the name gone to
+// the name stays. It is used when both names turn out to lead to the same KV engine.
 func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) error {
 	_, err := c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
 		rename := func(node string) string {

@@ -58,8 +58,8 @@ const crashDelay = 500 * time.Millisecond
 // Name is the name under which the orchestrator's process is registered.
 const Name = "orchestrator"
 
-// The messages of the orchestrator. It also takes an [operationCall], a [controlCall], and a
-// [janitor.Request], which runs when nothing else does.
+// These are the messages that the orchestrator handles. It also accepts an [operationCall], a
+// [controlCall] and a [janitor.Request]. The janitor only runs while no operation does.
 type (
 	startCall struct {
 		run   *Run
@@ -70,8 +70,9 @@ type (
 	// the pending retry.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
-	// idleCall fails if an operation is running, and names that operation. If orYielding is set,
-	// the call ignores an automatic rebalance that would stop to make way for the caller.
+	// idleCall checks that no operation is running, and otherwise fails with an error that names the
+	// operation. If orYielding is set, it ignores an automatic rebalance that would stop by itself to
+	// make way for the caller.
 	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
 	// commandRecorded reports the result of storing a command to a rebalance for the next manager.
@@ -87,7 +88,8 @@ type (
 	replicationChanged struct{ event dcp.Event }
 	janitorTick        struct{}
 	settingsChanged    struct{}
-	// replicationsCrashed is sent crashDelay after a crash.
+	// replicationsCrashed is a timer message that starts the janitor. It arrives crashDelay after a
+	// replication has crashed.
 	replicationsCrashed struct{}
 	// nodeMoved means that a node has got a new address.
 	nodeMoved struct{ to cluster.Node }
@@ -349,8 +351,9 @@ func (o *orchestrator) failedOverIsUp() bool {
 	})
 }
 
-// handleReplicationChanged runs the janitor after a crash, and when a stream waits for copies to be
-// compared.
+// handleReplicationChanged schedules a janitor run if a replication needs repair. That is so if it
+// has crashed, or if one of its streams can't open until the janitor has compared the vbucket's
+// copies.
 func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	switch event.(type) {
 	case dcp.ReplicationCrashed, dcp.ReplicationGaveUp, dcp.StreamHeld:
@@ -461,10 +464,11 @@ func (o *orchestrator) publishState() {
 	}
 }
 
-// Every request needs a timeout, but the following ones are backstops that should never expire.
+// These timeouts should never expire, because the work that they cover has shorter timeouts of its
+// own. They only exist so that no request can wait for ever.
 const (
-	// controlBackstop is the timeout of a command to the rebalancer. The slowest command is the
-	// abort of a move, which waits for the move to end, and the move's own timeouts expire sooner.
+	// controlBackstop is the timeout of a command to the rebalancer. It is long because a command
+	// that aborts a move waits until the move has ended.
 	controlBackstop = time.Hour
 	// janitorBackstop bounds a run of the janitor, whose steps all have shorter timeouts.
 	janitorBackstop = time.Hour
@@ -528,8 +532,9 @@ func (o *orchestrator) handleOperationEnded(c *actors.Context, m operationEnded)
 	o.perform(c, o.machine.handleOperationEnded(m.operation.ID))
 }
 
-// reportInterrupted announces the report of a rebalance that the previous orchestrator left
-// unfinished. It has to run before the janitor, which removes that rebalance's target map.
+// reportInterrupted publishes a report for a rebalance that the previous orchestrator left
+// unfinished. It must run before the janitor, because the report needs the rebalance's target map,
+// which the janitor removes.
 func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
 	left, found, err := o.records.interruptedReport(c.Ctx(), c.Clock().Now())
 	report = left.Report

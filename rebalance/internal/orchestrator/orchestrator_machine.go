@@ -19,15 +19,16 @@ type orchestratorMachine struct {
 	run string
 
 	janitorRunning bool
-	// thisRunFor and nextRunFor are the callers that wait for the janitor's current and next run.
+	// thisRunFor lists the callers that are waiting for the janitor's current run to end. nextRunFor
+	// lists those that are waiting for its next run.
 	thisRunFor, nextRunFor []int
 	// rerun is the reason for the janitor run that is queued, or "" if none is queued. rerunOf
 	// lists the buckets that the queued run has to cover; nil means all.
 	rerun   string
 	rerunOf []string
-	// outdated means that a janitor run for [janitor.ReasonOutdated] is queued. Such a run only
-	// stops a returning node from serving outdated copies. Unlike all other janitor runs, it
-	// doesn't wait for a rebalance to end.
+	// outdated is true if a janitor run with the reason [janitor.ReasonOutdated] is queued. Such a
+	// run does only one thing: it stops a returning node from serving outdated copies. That is
+	// urgent, so it is the only kind of run that may start during a rebalance.
 	outdated bool
 	// retries is how many more times a failed janitor run is retried early, without waiting for the
 	// usual interval, because a restarted engine may still be refusing clients.
@@ -39,8 +40,8 @@ type orchestratorMachine struct {
 	// They finish the repair of a node whose address has changed during the window.
 	followUps int
 
-	// operation is the current failover or change of members. The field begun means that the
-	// janitor has stopped and the operation has started.
+	// operation is the current failover or change of members. It has to wait for the janitor to stop,
+	// and begun is set once it has actually started.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
@@ -71,8 +72,8 @@ type (
 	// cancelJanitor cancels the current run so that the next one can start. Its end is still
 	// reported to orchestratorMachine.handleJanitorDone.
 	cancelJanitor struct{}
-	// answerCaller answers a caller. If the caller asked for a janitor run, the answer is the
-	// janitor's last report.
+	// answerCaller sends the reply to a waiting caller. If that caller requested a janitor run, the
+	// reply is the janitor's last report.
 	answerCaller struct {
 		ID  int
 		Err error
@@ -87,7 +88,7 @@ func (rescheduleJanitor) isOrchestratorEffect() {}
 func (cancelJanitor) isOrchestratorEffect()     {}
 func (answerCaller) isOrchestratorEffect()      {}
 
-// More reasons for a janitor run.
+// These are reasons for running the janitor, in addition to those that package janitor defines.
 const (
 	reasonFailed      = "rebalance failed"
 	reasonStopped     = "rebalance stopped"
@@ -211,8 +212,8 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			// A run that is requested for one of these reasons is queued rather than dropped,
-			// because no later run is guaranteed to do its work.
+			// The janitor can't run during an operation, so automatic requests are normally dropped. But
+			// these three are queued, because no later run is guaranteed to do their work.
 			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}
@@ -230,8 +231,8 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	return m.next()
 }
 
-// runOnceMore queues another janitor run. That run covers the buckets of all requests that were
-// queued for it.
+// runOnceMore queues another janitor run for the given buckets, or for all buckets if the list is
+// nil. If a run is already queued, the two requests are merged into one.
 func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 	switch {
 	case m.rerun == "":
@@ -243,9 +244,11 @@ func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 	m.rerun, m.rerunOf = reason, buckets
 }
 
-// handleNodeReturn handles the return of a node. If its KV engine was restarted, clients are
-// waiting, so any janitor run in progress is cancelled. The callers of that run get the report of
-// the next one.
+// handleNodeReturn starts the janitor when a node can be reached again.
+//
+// If the node's engine has restarted, it refuses clients until the janitor has checked it. So a
+// janitor run that is already in progress is cancelled, to start the new one sooner. Callers that
+// were waiting for the cancelled run get the new run's report.
 func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEffect {
 	if restarted {
 		m.retries = restartRetries
@@ -339,8 +342,8 @@ type operation struct {
 }
 
 type (
-	// interruptJanitor stops the janitor if it runs. In any case
-	// orchestratorMachine.handleJanitorInterrupted is called next.
+	// interruptJanitor stops the janitor. Once it has stopped, or at once if it isn't running, the
+	// orchestrator calls orchestratorMachine.handleJanitorInterrupted.
 	interruptJanitor struct{}
 	// startOperation starts a failover or a change of members, and answers its caller at the end.
 	// The end is reported to orchestratorMachine.handleOperationEnded.
@@ -385,8 +388,8 @@ func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	return m.begin(operation{ID: caller, State: cluster.ChangingMembers})
 }
 
-// begin makes o the current operation, and stops the janitor for it. The janitor's callers wait for
-// its next run.
+// begin makes o the current operation, and interrupts the janitor so that the operation can start.
+// Callers that were waiting for the interrupted janitor run now wait for the next one.
 func (m *orchestratorMachine) begin(o operation) []orchestratorEffect {
 	m.state, m.operation = o.State, o
 	if m.janitorRunning {

@@ -133,8 +133,8 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	return nil
 }
 
-// storedReports lists the reports in the order in which they were written, because their timestamps
-// may come from different clocks.
+// storedReports returns the stored reports, oldest first. It sorts them by their revision in the
+// store, because their timestamps may come from different managers' clocks.
 func (r *records) storedReports(ctx context.Context) ([]store.Entry, error) {
 	entries, err := r.Store.List(ctx, reportPrefix)
 	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
@@ -154,8 +154,9 @@ func (r *records) put(ctx context.Context, key string, value []byte) error {
 	}
 }
 
-// reports returns the last reports, newest first: this process's own, then those in the store.
-// Unreadable ones are skipped, since nothing depends on them.
+// reports returns the most recent reports, newest first. It combines those that this process has in
+// memory with those in the store. It skips stored reports that can't be decoded, since no decision
+// depends on them.
 func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 	reports := r.Snapshot.View().Reports
 	entries, err := r.storedReports(ctx)
@@ -346,10 +347,13 @@ func (r *records) clearRunning(ctx context.Context, id string) error {
 	}
 }
 
-// interruptedReport turns the record of a rebalance that the last orchestrator left behind into a
-// report. It has to be called before the janitor's first run, because after that run the maps no
-// longer show how far the rebalance got. The result's Unfinished is nil if the rebalance should not
-// be continued. found is false if there is nothing new to report.
+// interruptedReport checks whether the previous orchestrator stopped in the middle of a rebalance,
+// and if so, builds a report for that rebalance. The result found is false if there is nothing new
+// to report. The returned record's field Unfinished is nil unless the rebalance should be
+// continued.
+//
+// It must be called before the janitor's first run. After that run, the maps no longer show how far
+// the rebalance got.
 func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runningRecord, found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
@@ -374,7 +378,8 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 		}
 		recorded, record = false, runningRecord{}
 	}
-	// A rebalance that this process has accepted may not be recorded yet.
+	// The orchestrator may have crashed after it accepted a rebalance, but before that rebalance was
+	// recorded in the store. The snapshot, which survives the crash, still knows of it.
 	if current := r.Snapshot.currentRun(); !recorded && current != nil && ended(current.id) < 0 {
 		record = runningRecord{Report: cluster.Report{ID: current.id, Started: current.started}, Kind: current.kind}
 		recorded = true
@@ -427,8 +432,8 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 	return doc.Target, len(vbmap.Diff(doc.Map, doc.Target)), nil
 }
 
-// If every node has an agent, replication survives the loss of the manager, and so does a
-// rebalance: the next manager restarts it from the record of the running rebalance.
+// If every node has an agent, replication keeps running when the manager is lost. The next manager
+// can then continue an unfinished rebalance, by restarting it from its record in the store.
 
 // unfinishedRebalance has the state that the next manager needs to restart a rebalance.
 type unfinishedRebalance struct {
@@ -456,7 +461,8 @@ type unfinishedRebalance struct {
 	// First is set if this rebalance continues or retries an earlier one. It is the ID of the first
 	// rebalance in that series.
 	First string `json:"first,omitempty"`
-	// Fruitless counts the consecutive managers that were lost before they completed a single move.
+	// Fruitless counts how many managers in a row have died without completing a single move of this
+	// rebalance.
 	Fruitless int `json:"fruitless,omitempty"`
 	// Stopping means that the rebalance was told to stop.
 	Stopping bool `json:"stopping,omitempty"`
@@ -528,9 +534,10 @@ func (u *unfinishedRebalance) setTarget(bucket string, target vbmap.Map) {
 	u.Targets[bucket] = target
 }
 
-// shouldRestart reports whether to restart an interrupted rebalance, whose progress is in the given
-// report. It doesn't restart one that was told to stop, or one that [maxFruitless] managers in a
-// row have run without completing a move. It updates u.Fruitless, which counts those managers.
+// shouldRestart reports whether to restart an interrupted rebalance, given the report of its last
+// attempt. It returns false if the rebalance was told to stop, or if [maxFruitless] managers in a
+// row have died without completing a move. As a side effect, it updates the count of such managers,
+// u.Fruitless.
 func (u *unfinishedRebalance) shouldRestart(report cluster.Report) bool {
 	u.Fruitless++
 	if report.Moves > 0 {

@@ -124,9 +124,10 @@ func (c *Control) Child() supervisor.ChildSpec {
 // orphanTimeout matches the time that a supervisor gives a worker to stop.
 const orphanTimeout = 5 * time.Second
 
-// endOrphan stops an orchestrator that has outlived its supervisor. The orchestrator traps exits,
-// so after its supervisor was killed, it may still hold its registered name. Every start of a new
-// orchestrator would then fail, and quickly use up the tree's allowed restarts.
+// endOrphan stops a previous orchestrator that is still running. That can happen after its
+// supervisor was killed, because the orchestrator traps exits. While it holds the registered name,
+// every attempt to start a new orchestrator would fail, and the supervisor would soon exceed its
+// restart intensity.
 func (c *Control) endOrphan(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, orphanTimeout)
 	defer cancel()

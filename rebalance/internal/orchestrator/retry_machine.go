@@ -39,9 +39,11 @@ type retryOperation struct {
 // retryCheck holds, as text, the parts of the cluster's state that must not change between a
 // failure and its retry.
 type retryCheck struct {
-	// Failed lists the failed-over members. Groups lists the server groups of the nodes that stay.
-	// Buckets lists the names, UUIDs and replica counts of all buckets. Members lists all members,
-	// and only matters for a graceful failover.
+	// The fields describe these parts of the cluster:
+	//   - Failed: the failed-over members.
+	//   - Groups: the server groups of the nodes that stay.
+	//   - Buckets: the names, UUIDs and replica counts of all buckets.
+	//   - Members: all members. This only matters for a graceful failover.
 	Failed  string `json:"failed,omitempty"`
 	Groups  string `json:"groups,omitempty"`
 	Buckets string `json:"buckets,omitempty"`
@@ -173,8 +175,8 @@ func (m *retryMachine) recordRetry(run string) { m.state, m.run = cluster.RetryI
 // handleRefusal handles a retry that could not start.
 func (m *retryMachine) handleRefusal() []retryEffect { return m.drop(retryRefused) }
 
-// handleStarted handles the start of a rebalance. Any rebalance other than the retry itself cancels
-// the retry.
+// handleStarted is called when any rebalance starts. Unless that rebalance is the retry itself, the
+// pending retry is cancelled.
 func (m *retryMachine) handleStarted(run string) []retryEffect {
 	if m.state == cluster.RetryInProgress && run == m.run {
 		return nil

@@ -122,8 +122,8 @@ func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 	return r.parts.ClosedError(err)
 }
 
-// controlCall asks the orchestrator to pass on a command to the rebalance, or to stop
-// it if command is nil.
+// controlCall asks the orchestrator to forward a command to a running rebalance. A nil command
+// stops the rebalance.
 type controlCall struct {
 	run     string
 	command rebalancer.Command
@@ -145,7 +145,8 @@ type runningRebalance struct {
 	pid   *actors.PID
 	// The field over means that the rebalance has ended, and that its report is being saved.
 	over bool
-	// stopped is why the rebalance was stopped, if not by [Run.Stop].
+	// stopped is the reason why the manager itself has stopped the rebalance. It is nil if the
+	// rebalance wasn't stopped, or if a caller stopped it with [Run.Stop].
 	stopped error
 	// report is the report of a graceful failover's rebalance, kept while its nodes are being
 	// failed over.
