@@ -28,8 +28,9 @@ func (f *facts) handoverOrder(name string) rebalancer.Order {
 			order.Failbacks = append(order.Failbacks, swaps...)
 		}
 	}
-	// The rebalance handles one bucket after another, and a bucket that has to wait for a lagging
-	// replica could use up all the time. So the buckets whose replicas are in sync go first.
+	// The rebalance handles the buckets one at a time, and must finish before the node's deadline.
+	// Put the buckets whose replicas are in sync first, so that a wait for a lagging replica can't
+	// use up their time.
 	order.Buckets = lists.Union(lists.Intersect(order.Buckets, f.InSync), order.Buckets)
 	return order
 }
@@ -91,10 +92,11 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 	return vbs
 }
 
-// successors chooses a replica to take over each of a node's actives in a bucket, and spreads the
-// actives evenly over the other nodes. A replica can't take over if its node is full, or if a
-// comparison of the copies has shown that it is unreadable or may have wrong documents. A vbucket
-// that has no other replica is skipped.
+// successors chooses, for each of a node's actives in a bucket, the replica that will take over
+// from it. It spreads the actives evenly over the other nodes.
+//
+// A replica isn't eligible if its node is full, or if a comparison of the vbucket's copies found it
+// unreadable or possibly wrong. Vbuckets with no eligible replica are left out of the result.
 func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
 	shares := map[string][]uint16{}

@@ -22,8 +22,8 @@ type history struct {
 	// has seen that the member doesn't have the lost writes. If the entry is false or missing, the
 	// member may have those writes.
 	Unrelated map[lossOn]bool
-	// Rejoining is the set of members that were absent from a bucket's map, and may still have
-	// copies from before they left it.
+	// Rejoining is the set of members that have been absent from a bucket's map, for example after a
+	// failover. They may still hold old copies from before their absence.
 	Rejoining map[string]bool
 }
 
@@ -34,16 +34,16 @@ type lossOn struct {
 	found        int64
 }
 
-// mayHaveWrites reports whether a node's old copies may contain the writes that the argument loss
-// describes. If so, no step discards those copies or removes the node.
+// mayHaveWrites reports whether writes that a bucket has lost may survive in a node's old copies.
+// If they may, the manager neither discards those copies nor removes the node.
 //
-// A node is assumed to have the writes, unless one of these facts rules that out:
+// The result is true unless one of the following is known:
 //
-//   - At some time after the loss was recorded, the node was in the map and had no diverged copy,
-//     so it had nothing that the other copies lacked. An automatic failover notes this in the
-//     node's [catalog.PendingReturn]. For other nodes, [facts.observeCopies] notices it.
-//   - The node's copies of the bucket are proved to be gone.
-//   - The node has been added back, and the lost writes were made after its failover.
+//   - At some time after the loss was recorded, the node was in the map and held no changes that
+//     the other copies lacked. (An automatic failover records this in the node's
+//     [catalog.PendingReturn]. For other nodes, [facts.observeCopies] detects it.)
+//   - The node's copies of the bucket are gone.
+//   - The node has been added back, and the lost writes were made after it was failed over.
 func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bool {
 	switch p := f.Return(name); {
 	case f.Unrelated[lossOn{name, bucket, loss.Found.UnixNano()}]:
@@ -57,9 +57,12 @@ func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bo
 	}
 }
 
-// observeCopies works out which members can't have the writes that a bucket has lost, and which
-// members may still have old copies. It updates f.Unrelated and f.Rejoining. It needs the cluster's
-// status, which is only available in f.Goal, during a call of [Service.Reconcile].
+// observeCopies uses the cluster's status to update two sets:
+//
+//   - f.Unrelated, the members that can't have the writes that a bucket has lost.
+//   - f.Rejoining, the members that may still hold copies from before they left a bucket's map.
+//
+// The status comes from f.Goal, which is only set during a call of [Service.Reconcile].
 func (f *facts) observeCopies() {
 	unrelated, rejoining := map[lossOn]bool{}, map[string]bool{}
 	for _, n := range f.Goal.members {
@@ -78,10 +81,9 @@ func (f *facts) observeCopies() {
 				case isKnown:
 					unrelated[key] = before || isCompared
 				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
-					// This loss is new to us, and was found before the status was read, so the
-					// status shows whether the node may have the lost writes. A loss that was found
-					// later gets no entry until the next status, because this one may have the map
-					// from before the loss.
+					// This is the first time that we see this loss. Judge the node by the status only if the
+					// loss was found before the status was read. Otherwise the status may show the map from
+					// before the loss, so leave the question to the next status.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}
@@ -147,13 +149,14 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	return err
 }
 
-// damageAfterHandover is [facts.damageIn] for a node that was failed over as part of a handover,
-// before a planned stop.
+// damageAfterHandover returns why a node needs an operator's decision to get its vbuckets of a
+// bucket back, or nil. It is the variant of [facts.damageIn] for a node that was failed over for a
+// planned stop.
 //
-// Such a node may rejoin a bucket even if the bucket has lost vbuckets or writes meanwhile, because
-// the node's copies may contain the lost data. Once the node has rejoined, the janitor restores the
-// lost vbuckets from its copies. The janitor also keeps any of its copies that contain lost writes.
-// An operator is only needed if there is still damage after that.
+// Lost vbuckets and lost writes don't keep such a node from rejoining the bucket, because its
+// copies may hold the lost data. Once it has rejoined, the janitor restores lost vbuckets from
+// those copies, and preserves any of them that hold lost writes. An operator is only needed if data
+// is still missing after that.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

@@ -25,9 +25,9 @@ type memory struct {
 	//
 	// Invariant: at most one step of each kind is running.
 	running map[kind]*step
-	// failures has the backoff of each step that has failed. An entry is removed when a complete
-	// attempt succeeds, or when the failure is outdated: see [memory.observe]. The steps of a
-	// handover have no backoff.
+	// failures holds the retry backoff of each step that has failed. An entry is removed when a retry
+	// succeeds without skipping any copy or bucket, or when [memory.observe] finds that the failure
+	// no longer matters. The steps that prepare a node for a planned stop have no backoff.
 	failures map[subject]failure
 	// stops has the progress of each stop, by node.
 	//
@@ -78,8 +78,9 @@ type failure struct {
 	round
 }
 
-// round lists the copies and buckets that have failed since a step was last attempted in full. The
-// step is retried at once without them, and those retries belong to the same round: see [failure].
+// round lists the copies and buckets that a step's retries must skip. When a step fails on some
+// copies or buckets, it is retried at once without them, so that the others can make progress. One
+// full attempt and the partial retries after it make up a round: see [failure].
 type round struct {
 	copies  []planner.Copy
 	buckets []string
@@ -112,13 +113,12 @@ func doubled(delay time.Duration, times int, maxDelay time.Duration) time.Durati
 	return delay
 }
 
-// nextAttempt returns the step to try next for the given subject. If some copies or buckets have
-// failed since the step was last attempted in full, the result leaves them out, so that they don't
-// hold up the rest. If that leaves nothing to do, or nothing has failed, the result is the full
-// step.
+// nextAttempt builds the next attempt at a step. If some copies or buckets have failed since the
+// last full attempt, it skips them, so that they don't hold up the rest. If nothing has failed, or
+// if skipping would leave no work, it returns the full step.
 //
-// The function build makes a step that leaves out the given failures, or returns nil if nothing is
-// left.
+// The callback constructs the step without the copies and buckets that are passed to it. It returns
+// nil if that leaves no work.
 func (m *memory) nextAttempt(of subject, build func(failed round) *step) *step {
 	if failed := m.failures[of].round; len(failed.copies)+len(failed.buckets) > 0 {
 		if s := build(failed); s != nil {
@@ -184,8 +184,8 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	}
 	m.failures[s.subject()] = last
 	if s.kind == returnStep && hasRun {
-		// All nodes of the return share the backoff. Otherwise each of the other nodes would repeat
-		// the same rebalance at once.
+		// One rebalance was bringing all these nodes back, so apply the backoff to each of them.
+		// Otherwise the same rebalance would be retried at once on behalf of the next node.
 		for _, name := range s.nodes[1:] {
 			last.buckets = slices.Clone(last.buckets)
 			m.failures[subject{returnStep, name}] = last
@@ -193,10 +193,11 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	}
 }
 
-// warmUpError means that a step has failed while a node was loading its copies from disk. The retry
-// of a failed step normally may not interrupt a running rebuild of replicas, because the first
-// attempt has already done so. But loading the copies comes before that interruption, so after this
-// error the retry may still interrupt the rebuild.
+// warmUpError marks a step that failed while a node was still loading its data from disk.
+//
+// A step that adds a node back may interrupt a running rebuild of replicas, but normally only on
+// its first attempt. The node loads its data before that interruption. So an attempt that fails
+// with this error has interrupted nothing, and its retry is still allowed to.
 type warmUpError struct{ error }
 
 func (e warmUpError) Unwrap() error { return e.error }
@@ -205,10 +206,12 @@ func (e warmUpError) Unwrap() error { return e.error }
 // operator has intervened.
 var errPreempted = errors.New("the step was preempted")
 
-// resultOf returns the error of a rebalance. It returns [errPreempted] instead if the rebalance was
-// only ended to make way for something else. A rebalance makes way for the next manager, a
-// failover, a more urgent step, or an operator's command. It also makes way if clients have to be
-// admitted on a restarted node, because other buckets are waiting for that node.
+// resultOf returns the error of a rebalance, or [errPreempted] if the rebalance was only cut short
+// to make way for one of these:
+//
+//   - The next manager.
+//   - A failover, a more urgent step, or an operator's command.
+//   - Letting clients back onto a restarted node, which other buckets are waiting for.
 func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
@@ -270,9 +273,11 @@ func (m *memory) hasFailed(k kind, matches func(error) bool) bool {
 	return false
 }
 
-// observe must be called with each new snapshot, before [decide]. It fills in the snapshot's
-// [history], updates m.stops, and forgets the failures that are outdated. It returns the nodes that
-// have gone down again while waiting for a failback.
+// observe updates the memory from a new snapshot of the cluster, and must be called before the
+// snapshot is passed to [decide]. It carries the [history] over from the previous snapshot, updates
+// m.stops, and forgets the failed attempts that no longer matter.
+//
+// It returns the nodes that went down again while they were waiting to get their actives back.
 func (m *memory) observe(f *facts) (crashed []string) {
 	isSameReturn := func(name string) bool { return f.Return(name).Since.Equal(m.last.Return(name).Since) }
 	f.history = m.last.history

@@ -26,11 +26,12 @@ const (
 	// look whole between two steps of a replacement. A replacement is normally recorded in the
 	// store, but the shearpin command of release 1.1 doesn't do that.
 	quietTime = time.Minute
-	// longestReplacement is how long a replacement of machines is assumed to last. No other machine
-	// should get permission to stop during a replacement. But a replacement restarts the managers,
-	// so a new leader may find itself in the middle of one. So if a manager becomes the leader
-	// within this time of a change of the members, it makes requests for that permission wait for
-	// another [quietTime].
+	// longestReplacement is how long it is assumed to take to replace a cluster's machines. No node
+	// should get permission to stop during that time.
+	//
+	// A replacement restarts the managers, so a new leader may take over in the middle of one. If the
+	// membership changed less than longestReplacement ago, the new leader therefore holds back all
+	// permissions to stop for [quietTime].
 	longestReplacement = 10 * time.Minute
 )
 
@@ -45,8 +46,12 @@ func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != handover.Certa
 // answer can get through to the caller.
 func (n node) isReachable() bool { return n.Connected && !n.Gone() }
 
-// advancePermission handles a node that will only stop its engine if the leader agrees. It offers
-// the next step of the node's handover, lets the node wait, or grants or refuses the permission.
+// advancePermission decides what happens next for a node that has asked for permission to stop, and
+// so won't stop its engine unless the leader agrees. It does one of the following:
+//
+//   - Lets the node keep waiting.
+//   - Proposes the next step in handing the node's vbuckets over to other nodes.
+//   - Grants or refuses the permission.
 func (d *decision) advancePermission(n node, progress *stopProgress) {
 	phase, left := progress.phase, d.timeLeft(n)
 	why, refusal := d.objection(n, progress), d.handoverRefusal(n)
@@ -112,9 +117,11 @@ func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) 
 	}
 }
 
-// stillPermits reports whether the cluster can still spare n, just before the step s fails n over.
-// The snapshot f is later than the one that led to the step. It lacks the facts that are slow to
-// gather (the [survey]), so those are taken from the step's snapshot.
+// stillPermits checks one last time that the cluster can do without a stopping node, just before
+// the given step fails that node over.
+//
+// f is a fresh snapshot, which lacks the facts that are slow to gather (the [survey]). stillPermits
+// copies those from the earlier snapshot on which the step was planned.
 func (f *facts) stillPermits(n node, s *step) bool {
 	f.Survey = s.basis.Survey
 	later := &decision{facts: f}
@@ -141,11 +148,10 @@ func (d *decision) otherMembers(n node) (problem error) {
 		if other.Name == n.Name {
 			continue
 		}
-		// Another node's request to stop is normally a reason against stopping n. But if n's stop
-		// is [handover.Advisory], the request only counts if it is [handover.Certain], which means
-		// that the other engine stops whatever the leader answers. Without this exception, if
-		// several nodes made advisory requests at once, those that are waiting would block the one
-		// that goes first.
+		// Normally n must not stop if another node has asked to stop too. But several
+		// [handover.Advisory] requests, which their callers may still call off, can arrive at once, and
+		// those still waiting must not block the first. So an advisory request is only blocked by a
+		// [handover.Certain] one, whose engine will stop whatever the leader answers.
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned
@@ -170,12 +176,12 @@ func (d *decision) otherMembers(n node) (problem error) {
 	return problem
 }
 
-// otherWork returns an error if unfinished work of an operator or of the manager is a reason not to
-// stop n.
+// otherWork returns an error if n shouldn't stop because the cluster is in the middle of something,
+// such as a maintenance window or a rolling restart.
 //
-// Running rebalances and the manager's own steps are only such a reason if n has asked for
-// permission, and so will obey a refusal. Any other node may stop whatever the answer is, so its
-// handover interrupts that work instead.
+// A running rebalance, or the manager's own repair work, only yields an error if n has asked for
+// permission, and so will obey a refusal. A node that may stop regardless interrupts such work
+// instead, in order to hand over its vbuckets.
 func (d *decision) otherWork(n node, progress *stopProgress) error {
 	runYields := d.Run.Automatic() && progress.phase.hasBegun()
 	hasUnfinishedRebalance := d.Retry != "" || (d.Run != "" && !runYields)
@@ -208,9 +214,11 @@ func (d *decision) haveMembersJustChanged() bool {
 	return d.At.Sub(d.memory.membersChanged) < quietTime
 }
 
-// missingReplicas returns an error if the named node shouldn't stop because replicas are missing: a
-// bucket has fewer complete copies than the members could hold. Once the node has left a bucket,
-// one empty slot in each chain is assumed to be the node's own, and is ignored.
+// missingReplicas returns an error if the named node shouldn't stop because some vbucket has fewer
+// complete copies than it should, although the cluster has enough members to hold them.
+//
+// The node's own departure doesn't count. If it has already left a bucket, one empty slot in each
+// of that bucket's chains is assumed to be the slot that it vacated.
 func (f *facts) missingReplicas(name string) error {
 	// Copies on other failed-over nodes don't count. The maps may still name such nodes, because a
 	// failover changes the maps last.
@@ -280,27 +288,27 @@ func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 	return slices.ContainsFunc(f.Members, func(m cluster.Node) bool { return m.Name == name && (isThere(m.Addr) || isThere(m.Agent)) })
 }
 
-// isConfirmed reports whether the facts are fresh enough to prove that the cluster can spare n.
-// They must be newer than n's latest request to stop, and than the end of the latest step of its
-// handover.
+// isConfirmed reports whether the facts are recent enough to conclude that the cluster can do
+// without n. The cutoff is n's latest request to stop, or the end of the latest step in handing
+// over its vbuckets, whichever is later. Two things must have happened since then:
 //
-// So the [survey] of the cluster's status must have begun after that time. Every other node must
-// also have answered after that time, because a machine that has gone silent still counts as up for
-// some seconds.
+//   - A new [survey] of the cluster's status has begun.
+//   - Every other node has answered. It isn't enough that they count as up, because an unresponsive
+//     node still does so for a few seconds.
 func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
 	since := progress.changedAt()
 	isUnheard := func(other node) bool { return other.Name != n.Name && other.Heard.Before(since) }
 	return !f.Survey.At.Before(since) && !slices.ContainsFunc(slices.Concat(f.Nodes, f.Away, f.Out), isUnheard)
 }
 
-// sendVerdict adds the final answer r to d.releases. If the answer has to say whether the cluster
-// can spare the machine, sendVerdict first checks that:
+// sendVerdict queues the final answer to a node's request to stop, in d.releases. If the requester
+// wants to know whether stopping is safe, sendVerdict checks that first:
 //
-//   - If it can't, and the node has asked for permission, the permission is refused.
-//   - If it can't, and the stop is only [handover.Advisory], the answer reports the reason as its
-//     problem.
-//   - If it seems that it can, but the facts aren't fresh enough to prove that, the answer is put
-//     off for as long as the deadline allows.
+//   - If stopping is unsafe and the node has asked for permission, the permission is refused.
+//   - If stopping is unsafe and the request is [handover.Advisory], the reason is added to the
+//     answer.
+//   - If stopping looks safe, but the facts are too old to be sure, the answer is postponed for as
+//     long as the deadline allows.
 func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
 	var why error
@@ -364,12 +372,13 @@ func wayOutOf(why error) string {
 	return repairFirst
 }
 
-// observeMembers looks for signs that machines are being replaced, and then sets m.membersChanged,
-// which delays any permission to stop. There are two signs:
+// observeMembers delays permissions to stop, by setting m.membersChanged, if the cluster's machines
+// seem to be in the middle of being replaced. Either of these signs is enough:
 //
-//   - The number of members, or of etcd's voters, has changed while a node is asking for that
-//     permission.
-//   - This is a new leader's first snapshot, and the store records a recent change of that kind.
+//   - The number of cluster members or of voting etcd members changes while a node is asking for
+//     permission to stop.
+//   - This manager has just become the leader, and the store shows that the membership changed
+//     recently.
 func (m *memory) observeMembers(f *facts) {
 	voters, before := len(f.Survey.Voters), len(m.last.Survey.Voters)
 	hasOtherVoters := voters != before && min(voters, before) > 0 // without a survey, there are no voters to compare

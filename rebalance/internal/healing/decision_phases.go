@@ -39,9 +39,9 @@ func (p stopPhase) hasBegun() bool { return p != stopWaiting }
 
 func (p stopPhase) isInStep() bool { return p == stopMoving || p == stopPersisting || p == stopLeaving }
 
-// timeNeeded returns how much time the rest of a handover needs once this phase is over. If a node
-// has asked for permission to stop, and is still in its buckets when its deadline is closer than
-// that, the permission is refused.
+// timeNeeded returns how much time it takes to finish handing over a node's vbuckets after this
+// phase. A node is refused permission to stop if it hasn't left its buckets yet, and has less than
+// this time until its deadline.
 func (p stopPhase) timeNeeded() time.Duration {
 	if p == stopWaiting || p == stopMoving || p == stopPreempted {
 		return windDownTime
@@ -74,14 +74,14 @@ const (
 	answerEnded // the final answer has arrived, or repeating it is pointless
 )
 
-// stopTransitions lists all changes of phase. For each event, it gives the phases in which the
-// event applies, and the phase that follows. In any other phase, the event is ignored.
+// stopTransitions is the state machine of a planned stop. For each event, it lists the phases in
+// which the event applies, and the phase that follows. In any other phase, the event is ignored.
 //
-// The end of a step also applies in the phase [stopWaiting], in which no step has begun. That is
-// because the step may have been begun for the node's previous request to stop.
+// A step can end in the phase [stopWaiting], although no step has begun in that phase. This happens
+// if the step was started for an earlier request to stop the same node.
 //
-// No transition repeats a step that has failed, because a stop has no time for a backoff. A step is
-// only repeated if it was interrupted for something more urgent.
+// A step that fails is never retried, because a stop has no time for a backoff. A step is only
+// repeated if it was interrupted for something more urgent.
 var stopTransitions = map[stopEvent]struct {
 	from []stopPhase
 	to   stopPhase
@@ -115,13 +115,13 @@ type stopProgress struct {
 	// hasAwaitedDisks means that a [persistStep] has run to its end without being preempted, so the
 	// step isn't repeated. If the step has failed, the field doubt says so.
 	hasAwaitedDisks bool
-	// doubt is a reason why the cluster can't spare the machine. It has to be remembered here,
-	// because later snapshots can't show it. There are two such reasons:
+	// doubt, if set, says why it isn't safe to stop the node. It holds one of two reasons, which have
+	// to be remembered because the cluster's later state won't reveal them:
 	//
-	//   - The node's last writes may not be on the other nodes' disks, because the [persistStep]
-	//     has failed or was skipped.
-	//   - Replicas were already missing when the handover began. Once the node has left the chains,
-	//     those empty slots can't be distinguished from the ones that it has left.
+	//   - The node's last writes may not be on the other nodes' disks, because the wait for those
+	//     disks (the [persistStep]) failed or was skipped.
+	//   - Replicas were already missing before the node began to hand over its vbuckets. Once the
+	//     node has left the chains, their empty slots look just like the ones that it vacated.
 	doubt error
 	// seenAt is when this manager first saw the node's request to stop. It doesn't change if a
 	// later call continues the same stop.
@@ -141,9 +141,11 @@ type stopProgress struct {
 	answered time.Time
 }
 
-// hasTurn reports whether it is this node's turn to stop. Nodes stop one at a time, so other stops
-// then have to wait. The turn begins with the first step of the node's handover. Once the node's
-// final answer has been chosen, the turn only continues if that answer has [turnKept].
+// hasTurn reports whether it is this node's turn to stop. Nodes stop one at a time, so all others
+// have to wait meanwhile.
+//
+// The turn begins when the node starts to hand over its vbuckets. It ends when the leader chooses
+// its final answer to the node's request, unless that answer keeps the turn ([turnKept]).
 func (p *stopProgress) hasTurn() bool {
 	if p.phase.isDecided() {
 		return p.release.turn == turnKept
@@ -162,7 +164,9 @@ func (p *stopProgress) handle(e stopEvent) {
 	}
 }
 
-// handleBegin records the beginning of a step of a handover.
+// handleBegin advances the phase when one of the steps that prepare a node for its stop begins. It
+// also notes in p.doubt if replicas were missing beforehand, or if the wait for the other nodes'
+// disks is being skipped.
 func (p *stopProgress) handleBegin(s *step) {
 	if !p.hasTurn() {
 		p.doubt = s.basis.missingReplicas(s.nodes[0])
@@ -174,8 +178,10 @@ func (p *stopProgress) handleBegin(s *step) {
 	p.handle(map[kind]stopEvent{handoverStep: movesBegan, persistStep: persistBegan, leaveStep: leaveBegan}[s.kind])
 }
 
-// handleEnd records the end of a step of a handover. The argument hasRun means that the step has
-// started its rebalance. p is nil if the node's mark has disappeared during the step.
+// handleEnd advances the phase when one of the steps that prepare a node for its stop has ended.
+// hasRun is true if the step got as far as starting its rebalance.
+//
+// The receiver is nil if the node's request to stop disappeared during the step.
 func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	if p == nil {
 		return
@@ -212,12 +218,14 @@ func (p *stopProgress) handleRelease(r release, now time.Time) {
 	p.release, p.answered = r, now
 }
 
-// continuesWith reports whether the request in the argument mark continues the handover that p
-// tracks, rather than beginning a new one.
+// continuesWith reports whether a request to stop belongs to the stop that p is already tracking,
+// rather than starting a new one.
 //
-// The same request always continues it. So does a new request if the handover is already under way,
-// or if the handover is still waiting and both requests are of the same kind. But once the final
-// answer has been chosen, any new request begins a new handover.
+// A request with the same ID always does. A request with a new ID does if the leader hasn't chosen
+// its final answer yet, and one of these holds:
+//
+//   - The node has already begun to hand over its vbuckets.
+//   - The node is still waiting, and both requests are of the same kind.
 func (p *stopProgress) continuesWith(mark handover.Stop) bool {
 	isSameCall := p.id == mark.ID
 	canJoin := !p.phase.isDecided() && (p.phase.hasBegun() || p.kind == mark.Kind)

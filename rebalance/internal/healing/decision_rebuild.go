@@ -23,7 +23,8 @@ const rebuildYields = time.Minute
 
 var errReturnIsFaster = errors.New("adding it back is faster than rebuilding its replicas")
 
-// rebuildAt returns when the pending rebuild is due, or zero if there is none.
+// rebuildAt returns when the manager is due to rebuild the missing replicas automatically, or the
+// zero time if no such rebuild is scheduled.
 func (f *facts) rebuildAt() time.Time {
 	switch {
 	case f.Rebuild == nil || f.Settings.Mode != cluster.AutoFailoverOn || f.Settings.RebuildAfter == cluster.Never:
@@ -48,25 +49,28 @@ func (f *facts) refusesRebuild() string {
 }
 
 // wantsRebuild reports whether missing replicas should be built now on the buckets' remaining
-// nodes. There are two cases. An automatic failover leaves a rebuild pending, and the settings say
-// when that rebuild is due. In addition, a call of [Service.Reconcile] rebuilds replicas after any
-// other failover too. That second kind of rebuild waits while the cluster's status is still
-// calculating how many vbuckets a rebalance would move, because such a rebalance may turn out to
-// restore the replicas anyway.
+// nodes. There are two reasons to do so:
+//
+//   - An automatic failover has scheduled a rebuild, and the configured delay has passed.
+//   - [Service.Reconcile] is running, which rebuilds replicas after any kind of failover.
+//
+// In the second case, the rebuild waits until the cluster's status has calculated what a rebalance
+// would move, because that rebalance may restore the replicas anyway.
 func (d *decision) wantsRebuild() bool {
 	switch at := d.rebuildAt(); {
 	case d.Run == rebalancer.Rebuild, d.refusesRebuild() != "":
 		return false
 	case !at.IsZero():
-		// If the rebuild has failed under this manager, the backoff in the memory decides when it
-		// is retried, instead of the stored time.
+		// Once this manager has seen the rebuild fail, ignore the stored due time. The backoff in
+		// d.memory then decides when to retry.
 		return !d.At.Before(at) || d.memory.failures[subject{kind: rebuildStep}].cause != nil
 	}
 	return d.pursuesGoal() && !slices.ContainsFunc(d.Goal.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Planning })
 }
 
-// offerRebuild offers the next part of the rebuild. If no more replicas can be built, it offers a
-// step without an order, which ends the pending rebuild.
+// offerRebuild proposes a step that builds the next batch of missing replicas. If no more can be
+// built, it proposes a step that runs no rebalance, and only marks the scheduled rebuild as
+// finished.
 func (d *decision) offerRebuild() {
 	if !d.wantsRebuild() {
 		return
@@ -110,8 +114,8 @@ func (f *facts) fullNodes(doc store.BucketDoc) []string {
 	return f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
 }
 
-// unbuildable returns the new copies that would fill a bucket's empty slots, but that must not be
-// built because of a finding: copies of the vbucket differ, or are unreadable.
+// unbuildable returns the new replicas that could fill a bucket's empty slots, but must not be
+// built because the vbucket's existing copies have been found to differ or to be unreadable.
 func (f *facts) unbuildable(doc store.BucketDoc) (copies []planner.Copy) {
 	found := f.Findings[doc.Name]
 	for _, vb := range found.Open() {
@@ -125,8 +129,8 @@ func (f *facts) unbuildable(doc store.BucketDoc) (copies []planner.Copy) {
 	return copies
 }
 
-// findingsObstacle returns an error that names the vbuckets whose replicas can't be built because
-// of a finding, or nil. See [facts.unbuildable].
+// findingsObstacle returns an error that names the vbuckets whose missing replicas must not be
+// built, because their existing copies differ or are unreadable. It returns nil if there are none.
 func (f *facts) findingsObstacle(doc store.BucketDoc) error {
 	var vbs []uint16
 	for _, c := range f.unbuildable(doc) {

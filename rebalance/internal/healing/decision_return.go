@@ -35,9 +35,9 @@ func (n node) isHealthy() bool {
 	return n.up() && n.Connected && !n.isStopping() && (n.Problem == "" || (n.Problem == cluster.NodeFull && n.FullBuckets != ""))
 }
 
-// fitAt returns when a node will have been healthy for long enough to get its vbuckets back, or
-// zero if it is unhealthy. The argument earlier counts the node's earlier failovers or crashes.
-// Each of them doubles the delay.
+// fitAt returns when a node will have been healthy for long enough to get its vbuckets back, or the
+// zero time if it is unhealthy. The required time doubles with each of the node's previous
+// failovers or crashes, whose number is the second argument.
 func (f *facts) fitAt(name string, earlier int) time.Time {
 	if since, isHealthy := f.HealthySince[name]; isHealthy {
 		return since.Add(doubled(f.Settings.AddBackAfter.Duration(), earlier, 24*time.Hour))
@@ -51,8 +51,10 @@ type plannedReturn struct {
 	step *step
 }
 
-// planReturns sets d.returns. It runs before any step is offered, because other steps have to know
-// about the returns. For example, a rebuild waits for a node that is about to return.
+// planReturns works out when and how each automatically failed-over node will be added back, and
+// puts the results in d.returns. It must run before any step is proposed, because other steps
+// depend on these plans. For example, there is no point in rebuilding replicas if their node is
+// about to come back.
 func (d *decision) planReturns() {
 	for _, p := range d.Returns {
 		if s := d.memory.running[returnStep]; s != nil && slices.Contains(s.nodes, p.Node) {
@@ -98,12 +100,12 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	return r
 }
 
-// returnOf returns the next step that gives a failed-over node its vbuckets back. The step leaves
-// out the buckets in the argument failed. The result is nil if those were the only buckets left.
+// returnOf builds the next step that gives a failed-over node its vbuckets back. The second
+// argument lists buckets to skip, because an earlier attempt failed in them. The result is nil if
+// only those buckets are left.
 //
-// The node's failover may have skipped some buckets, so that the node never left them. They only
-// need a rebalance if replicas were promoted when the node restarted, so the step handles them
-// last.
+// The node may still be part of some buckets, because its failover skipped them. These come last,
+// since they only need a rebalance if replicas were promoted when the node restarted.
 func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	buckets := namesOf(except(free, p.Without))
@@ -115,18 +117,19 @@ func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 			buckets = append(buckets, doc.Name)
 		}
 	}
-	// Other nodes may have been added back already, and may still have diverged copies. A rebalance
-	// is refused while an active member has such copies, unless it may discard them. So the step
-	// includes those nodes too, if they are healthy.
+	// Include any other healthy nodes that have been added back, but not yet rebalanced in. Their old
+	// copies may have changes that the actives lack. A rebalance refuses to run while an active
+	// member has such copies, unless it is allowed to discard them.
 	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
 	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)
 	return &step{kind: returnStep, nodes: nodes, order: f.returnOrder(nodes, buckets), interrupts: interrupts}
 }
 
-// offerReturns offers the steps that add failed-over nodes back and give them their vbuckets, as
-// far as those steps are due. If the argument restoreReplicas is true, it only offers the steps for
-// buckets that lack replicas. Otherwise it offers the remaining steps, which only restore the
-// placement and are less urgent.
+// offerReturns proposes a step for each failed-over node that is due to be added back and given its
+// vbuckets. The argument selects one of two priorities:
+//
+//   - If true, it proposes the urgent steps, which restore missing replicas.
+//   - If false, it proposes the others, which only move vbuckets back to their original nodes.
 func (d *decision) offerReturns(restoreReplicas bool) {
 	for i, r := range d.returns {
 		isDue := r.step != nil && !r.Running && !d.At.Before(r.At)
@@ -140,10 +143,13 @@ func (f *facts) lacksReplicas(buckets []string) bool {
 	return slices.ContainsFunc(named(f.Buckets, buckets), planner.LacksReplicas)
 }
 
-// abandonsReturn reports whether to cancel a running [returnStep] before it has started its
-// rebalance. In that phase the step saves the returning node's diverged changes, which blocks
-// failovers and the janitor. So it is cancelled if another node becomes unhealthy, if a maintenance
-// window opens, or if it is in the way of a node that is about to stop.
+// abandonsReturn reports whether to cancel the adding back of a node (a [returnStep]) that hasn't
+// started its rebalance yet. Such a step is still saving the changes that only this node has, and
+// meanwhile blocks both failovers and the janitor. So it is cancelled in three cases:
+//
+//   - Another node has become unhealthy.
+//   - A maintenance window has opened.
+//   - It is holding up a node that is about to stop.
 func (d *decision) abandonsReturn() bool {
 	s := d.memory.running[returnStep]
 	return s != nil && (d.Maintenance || d.stopsHealing ||
@@ -158,9 +164,9 @@ func (f *facts) rejoinObstacle(p catalog.PendingReturn, doc store.BucketDoc) err
 	return cmp.Or(f.damageIn(p, doc), f.bucketObstacle(doc))
 }
 
-// returnOrder returns the order for the rebalance that moves the vbuckets of the given buckets back
-// to the given nodes. A node's diverged copies may only be discarded in the buckets that it
-// rejoins.
+// returnOrder describes the rebalance that gives the given nodes their vbuckets of the given
+// buckets back. The rebalance may discard a node's old copies that have diverged from the actives,
+// but only in the buckets that the node is rejoining.
 func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 	order := rebalancer.Return.Order("to restore the placement", buckets)
 	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
@@ -175,19 +181,22 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 	return order
 }
 
-// isObsolete reports whether a failback is no longer wanted, or has nothing left to move. A
-// handover stores its failbacks before it moves any active. So the failback of a stopping node is
-// kept even if it has nothing to move yet.
+// isObsolete reports whether a failback, the stored plan to move a node's actives back to it, can
+// be dropped. That is the case if it is no longer wanted, or has nothing left to move.
+//
+// A node that is about to stop is an exception to the latter. Its failback is stored before its
+// actives move away, so it must be kept although there is nothing to move back yet.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
 		(!f.member(p.Node).isStopping() && !mayOwe(docs[0], p))
 }
 
-// mayOwe reports whether the failback p may still have actives to give back to its node. That is so
-// if the map shows such an active on another node. It is also so if one of p's vbuckets was being
-// moved: if the move was interrupted, the takeover may have happened, and the map will only show
-// that after the next repair.
+// mayOwe reports whether any of the actives that a failback is to move back to its node may still
+// be elsewhere.
+//
+// Usually the map shows that. But a vbucket with an unfinished move counts too. If the move was
+// interrupted after its takeover, the map won't show the new active until the next repair.
 func mayOwe(doc store.BucketDoc, p catalog.Failback) bool {
 	wasMoving := func(vb uint16) bool {
 		return int(vb) < len(doc.Target) && doc.Target[vb].Active() != doc.Map[vb].Active()

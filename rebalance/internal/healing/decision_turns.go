@@ -22,13 +22,13 @@ import (
 // sections after it have the rules.
 
 const (
-	// ampleTime is the most time that a stopping node reserves for its own handover. If its
-	// deadline is further away, the node may spend the rest of the time waiting for the cluster to
-	// recover.
+	// ampleTime is enough time for a stopping node to hand over its vbuckets, so it never sets aside
+	// more. If its deadline is further away, it can spend the extra time waiting for the cluster to
+	// recover from earlier problems.
 	ampleTime = 2 * time.Minute
-	// slowestBoot is the longest that a stopping node waits for the previously rebooted machine to
-	// come back, counted from that machine's handover. The node only waits while its own deadline
-	// is more than [ampleTime] away.
+	// slowestBoot limits how long a stopping node waits for another machine to come back from a
+	// planned reboot. It counts from when that machine handed over its vbuckets. The wait ends sooner
+	// if the stopping node's own deadline is only [ampleTime] away.
 	slowestBoot = 15 * time.Minute
 	// givenUpExpiry is how long a node's request to stop still counts after it has ended, if the
 	// engine isn't expected to stop, for example because permission was refused. The caller may
@@ -37,12 +37,12 @@ const (
 	givenUpExpiry = 5 * time.Second
 )
 
-// isMarked reports whether a node's agent has reported a request to stop the engine, and that
-// request hasn't expired. The leader lets requests expire itself, because an agent that has gone
-// silent can't withdraw one.
+// isMarked reports whether a node's agent has reported a request to stop the engine that is still
+// valid. The leader applies the expiry itself, because an agent that has become unresponsive can't
+// withdraw its request.
 //
-// A request outlasts the caller's wait for the answer. It does so by [handover.Expiry] if the
-// engine is expected to stop, and otherwise only by [givenUpExpiry].
+// A request stays valid for a while after its deadline: for [handover.Expiry] if the engine is
+// expected to stop, and otherwise for [givenUpExpiry].
 func (f *facts) isMarked(n node) bool {
 	isStopExpected := n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero()
 	if isStopExpected {
@@ -51,12 +51,12 @@ func (f *facts) isMarked(n node) bool {
 	return f.timeLeft(n) >= -givenUpExpiry
 }
 
-// hasTurn reports whether a node that has asked for permission to stop is past the stage of merely
-// waiting, so that the other rules must treat it as stopping. There are two cases:
+// hasTurn reports whether a node that has asked for permission to stop must be treated as stopping,
+// rather than as just waiting in line. That is true in two cases:
 //
-//   - The previous decision, which is the argument last, has let the node go ahead.
-//   - The store has recorded the node as stopping within the last [handover.Expiry]. The node's
-//     request has then replaced an earlier one, whose caller may be stopping the engine right now.
+//   - The previous decision let the node go ahead.
+//   - The store recorded the node as stopping within the last [handover.Expiry]. The node has then
+//     made an earlier request, and the program that made it may be stopping the engine right now.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
 	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
@@ -118,8 +118,8 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
 		isStillStopping := hasBegun && !other.hasRestarted()
-		// If the store has recently recorded n as stopping too, then n doesn't wait for the other
-		// node. Otherwise each of the two would wait for the other.
+		// If n has recently been recorded as stopping too, both nodes have begun. Don't make n wait
+		// then, or the two would wait for each other.
 		hasBegunFirst := isStillStopping && !n.InRestartWindow
 		isAhead := slices.Contains(d.turns, other.Name) || hasBegunFirst
 		if other.Name != n.Name && isAhead {
@@ -129,9 +129,9 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	return names
 }
 
-// hasReached reports whether a node is stopping, and its handover has come far enough, as judged by
-// calling isReached with the handover's phase. A node that gets its final answer in this very
-// decision has always come far enough, although its phase doesn't show that yet.
+// hasReached reports whether a node is stopping, and the phase of its stop satisfies the predicate.
+// It is also true if this decision sends the node its final answer, because the phase doesn't
+// reflect that yet.
 func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
@@ -181,8 +181,10 @@ func (d *decision) bootingNodes() (names []string) {
 }
 
 // isReturnUnderWay reports whether a failed-over node is being added back and given its vbuckets,
-// or is about to be. If the snapshot may be about to become outdated (d.Unsettled), every node that
-// is expected back counts, because its progress may not have been stored yet.
+// or is about to be.
+//
+// While the facts may be about to change (d.Unsettled), it returns true if any node is expected
+// back at all, because that node's progress may not have reached the store yet.
 func (d *decision) isReturnUnderWay() bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
 		n := d.member(r.Node)
@@ -192,15 +194,17 @@ func (d *decision) isReturnUnderWay() bool {
 	})
 }
 
-// restartUnderWay returns an error if a rolling restart may be in the middle of a machine: between
-// that node's graceful failover and the end of the rebalance that brings it back. A stop needn't
-// wait at other times, because the rolling restart itself waits for all announced stops before it
-// begins its next machine.
+// restartUnderWay returns an error if a rolling restart may be working on a node right now. That
+// lasts from the node's graceful failover to the end of the rebalance that brings it back. Between
+// two nodes, a planned stop needn't wait, because the rolling restart waits for all announced stops
+// before it continues.
 //
-// The stored record of a rolling restart remains if the restart is interrupted, so the record alone
-// doesn't show that a machine is being restarted. Nor do missing replicas, which can have other
-// causes. In addition to the record, a rebalance must be running, or a node must be missing from a
-// map that lacks replicas.
+// The stored record of the rolling restart isn't enough evidence, because it remains after an
+// interruption. Nor are missing replicas, which can have other causes. So besides the record, one
+// of these must hold:
+//
+//   - A rebalance is running.
+//   - A bucket lacks replicas, and a node is absent from its map.
 func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if !f.Restarting {
 		return nil
@@ -208,9 +212,8 @@ func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if f.Run.Resumes() {
 		return errors.New("a rolling restart is unfinished, and a rebalance is running")
 	}
-	// Look for a node that the rolling restart may have taken out of the map. Leave out the nodes
-	// that are to be added back automatically, because those were failed over by the manager
-	// itself.
+	// Look for a node that the rolling restart may have taken out of the map. A node that will be
+	// added back automatically can't be one: the manager failed it over, not the rolling restart.
 	candidates := slices.DeleteFunc(lists.Union(f.names(node.up), f.FailedOver), f.Expects)
 	for _, doc := range docs {
 		if out := lists.Exclude(candidates, doc.Map.Nodes()...); len(out) > 0 && planner.LacksReplicas(doc) {

@@ -25,20 +25,24 @@ func forWanted(offer func(*decision)) func(*decision) {
 	}
 }
 
-// pursuesGoal reports whether steps for a call of [Service.Reconcile] may be chosen. That requires
-// such a call, which sets f.Goal.
+// pursuesGoal reports whether this snapshot may be used to choose steps for [Service.Reconcile]. It
+// is false outside a call of Reconcile, when f.Goal is nil.
 //
-// The steps are planned from the cluster's status in f.Goal, which was read before this snapshot,
-// so the members must not have changed since. To be sure of that, the orchestrator must still be in
-// the state that the status shows, and no operation may be running except a rebuild or a failback.
+// Those steps are planned from the status in f.Goal, which is older than the snapshot, so the
+// membership must not have changed in between. Two conditions ensure that:
+//
+//   - The orchestrator is still in the state that the status shows.
+//   - No operation is running, apart from one that only rebuilds replicas or moves actives back.
 func (f *facts) pursuesGoal() bool {
 	return f.Goal != nil && f.Goal.State == f.State && (f.State == cluster.Idle || f.Run.Yields())
 }
 
-// offerUrgently offers s, and lets it interrupt a running rebuild or failback. The retry of a
-// failed step doesn't interrupt, because repeated interruptions could keep the rebuild from ever
-// finishing. The exception is a step that has failed while its node was loading data from disk,
-// because it hasn't interrupted anything yet: see [warmUpError].
+// offerUrgently proposes a step, and allows it to interrupt a rebalance that is rebuilding replicas
+// or moving actives back.
+//
+// Only the first attempt may interrupt, because repeated interruptions could keep that rebalance
+// from ever finishing. An attempt that failed while the node was still loading its data doesn't
+// count, since it hadn't interrupted anything yet: see [warmUpError].
 func (d *decision) offerUrgently(s *step) {
 	cause := d.memory.failures[s.subject()].cause
 	s.interrupts = cause == nil || errors.As(cause, new(warmUpError))
@@ -94,21 +98,24 @@ type refusedAddresses struct {
 	byNode map[string]error
 }
 
-// isReplaced reports whether a member's machine has been replaced: its data is neither at its old
-// address nor at the wanted one.
+// isReplaced reports whether a member's machine has been replaced by one without its data. In that
+// case the data is neither at the member's current address, nor at the new address that was
+// requested for it.
 func (d *decision) isReplaced(m member) bool {
 	isAnotherEngine := d.memory.hasFailed(followStep, func(err error) bool {
 		refused, _ := errors.AsType[refusedAddresses](err)
 		why := refused.byNode[m.Name]
 		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
 	})
-	// The engine at the member's wanted address isn't the member's own. The member then counts as
-	// replaced if it is dead.
+	// If the engine at the member's requested new address turned out to be a different one, the
+	// member counts as replaced in two cases:
 	//
-	// It also counts as replaced if another node is wanted at its old address, because it may only
-	// look alive: without an agent, the other node's engine would be mistaken for the member. That
-	// doesn't apply if the member's wanted address belongs to another member with data, because the
-	// caller may just have mixed up two working nodes.
+	//   - The member is dead.
+	//   - The caller has assigned the member's old address to another node. The member may then only
+	//     look alive, because without an agent, that node's engine would be mistaken for it.
+	//
+	// The second case doesn't apply if the new address belongs to another member with data. The
+	// caller may then just have mixed up two working nodes.
 	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
@@ -119,8 +126,11 @@ func (d *decision) isReturning(m member) bool {
 	})
 }
 
-// offerMembers offers to edit, add and add back nodes. A node that doesn't answer isn't added,
-// because it would count against the majority that an automatic failover needs.
+// offerMembers proposes the membership changes that [Service.Reconcile] needs: updating members'
+// settings, adding new nodes, and adding failed-over nodes back.
+//
+// An unresponsive node isn't added. It would count as down, and an automatic failover requires a
+// majority of the nodes to be up.
 func (d *decision) offerMembers() {
 	for _, name := range d.Goal.names(member.hasNewSettings) {
 		d.offer(&step{kind: editStep, nodes: []string{name}})
@@ -135,8 +145,8 @@ func (d *decision) offerMembers() {
 	for _, m := range d.Goal.members {
 		switch {
 		case m.isActive, !m.isWanted && !m.isNeeded:
-			// There is nothing to add back: the member is active already, or it is unwanted and no
-			// bucket depends on it. If an unwanted member still has vbuckets, it is added back
+			// Don't add the member back if it is already active, or if it is to be removed and no bucket
+			// depends on it. A member that is to be removed but still has vbuckets does get added back
 			// below, so that a rebalance can move them away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
@@ -152,20 +162,19 @@ func (d *decision) offerMembers() {
 	}
 }
 
-// mayDiscard reports whether a member that rejoins its buckets may lose its old copies. Their
-// diverged changes are then saved to files, and the copies are deleted. It returns false if those
-// copies could have writes that the cluster has lost.
+// mayDiscard reports whether the old copies of a member that is rejoining its buckets may be
+// deleted, after any changes that only they have are saved to files. It returns false if the copies
+// could hold writes that the cluster has lost.
 func (d *decision) mayDiscard(m member) bool {
 	return d.Rejoining[m.Name] && d.missingWrites(m.Name) == ""
 }
 
-// offerRebalance offers a rebalance if that is needed to put the data on the nodes that the caller
-// of [Service.Reconcile] wants. Two rules keep it from taking an unwanted node out:
+// offerRebalance proposes a rebalance if one is needed to put the data on the nodes that were
+// passed to [Service.Reconcile]. It doesn't take the other nodes out in two cases:
 //
-//   - No node is taken out if too few nodes would be left for the replicas.
-//   - No node is taken out while a wanted node isn't ready yet, because the wanted node may be its
-//     replacement. The exception is a node that has to leave first, because it occupies a wanted
-//     node's address.
+//   - Too few nodes would be left to hold the replicas.
+//   - One of the requested nodes isn't ready yet, and may be meant as their replacement. But a node
+//     that occupies a requested node's address has to leave first, so it doesn't wait.
 func (d *decision) offerRebalance() {
 	g := d.Goal
 	if g.has(func(m member) bool { return m.isNeeded && !m.isUsable() }) || slices.ContainsFunc(g.Buckets, isBlocked) {
@@ -188,9 +197,8 @@ func (d *decision) offerRebalance() {
 	case len(inTheWay) > 0 && len(present) == 1:
 		d.waitf("no other node can take the data of %s", inTheWay[0])
 	case len(inTheWay) > 0: // a wanted node can only join once the member at its address has left
-		// This rebalance only moves the member's vbuckets away. Removing the member from the
-		// cluster is a later step, because the rebalance may reveal that writes were lost. The
-		// member may have those writes, and must then not be removed.
+		// Move the member's vbuckets away, but don't remove it from the cluster yet. The rebalance may
+		// reveal that writes were lost, and the member has to stay if it may have those writes.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
@@ -200,10 +208,10 @@ func (d *decision) offerRebalance() {
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
 	default:
-		// No rebalance is needed, so the data normally counts as balanced, which allows failed-over
-		// nodes to be removed. The exception is that only one node is wanted, although a bucket
-		// should have replicas. The old copies on the failed-over nodes are then the only fallback,
-		// so those nodes must stay.
+		// No rebalance is needed. Mark the data as balanced, which allows failed-over nodes to be
+		// removed. But don't if the cluster is to have a single node although a bucket should have
+		// replicas. The old copies on the failed-over nodes are then the only fallback, so those nodes
+		// must stay.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }
@@ -223,8 +231,8 @@ func (d *decision) offerRemovals() {
 		switch missing := d.missingWrites(m.Name); {
 		case m.isWanted: // it stays
 		case m.isNeeded, !d.isBalanced && !m.isActive && !m.isInTheWay:
-			// A failed-over node also stays until the data is balanced. Until the replicas have
-			// been rebuilt, its old copies are the only fallback.
+			// A node stays while a bucket depends on it. A failed-over node also stays until the data is
+			// balanced, because its old copies are the only fallback until the replicas are rebuilt.
 			d.waitf("%s has yet to leave", m.Name)
 		case missing != "":
 			d.askConsent(fmt.Errorf("%s may have writes that the cluster lacks: %s", m.Name, missing), "RemoveNode")
@@ -272,10 +280,12 @@ func (d *decision) judgeGoal() {
 	d.result.Waiting = lists.Union(d.result.Waiting, g.unmet())
 }
 
-// reportEmptied asks the operator to accept the loss of vbuckets that were recreated empty. If old
-// copies of those vbuckets have come back, it also says how to recover their documents. The
-// operator needs to know that first, because those copies are no longer protected once the loss is
-// acknowledged.
+// reportEmptied asks the operator to acknowledge that some vbuckets were lost, and have been
+// recreated empty.
+//
+// If old copies of those vbuckets have reappeared, the message also says how to recover their
+// documents. The operator has to do that first, because those copies may be deleted once the loss
+// is acknowledged.
 func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLoss) {
 	err := fmt.Errorf("in bucket %q, %s", b.Name, loss)
 	call := "AcknowledgeLosses"
@@ -287,9 +297,9 @@ func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLo
 	d.askConsent(err, call)
 }
 
-// explain adds a line about a step to d.result. If the step's last attempt has failed, the line
-// gives that failure instead of the argument state. It does so even while the step is being
-// retried, so that the result doesn't flicker.
+// explain adds a line to d.result that describes a step with the given text, such as "is due". If
+// the step's last attempt failed, the line reports that failure instead. It keeps doing so during a
+// retry, so that the result doesn't flicker.
 func (d *decision) explain(s *step, state string) {
 	cause := d.memory.failures[s.subject()].cause
 	switch call := consentFor(s.kind, cause); {

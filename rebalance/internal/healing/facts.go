@@ -84,15 +84,15 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	return f, err
 }
 
-// add puts a member into the lists of f that it belongs to. The argument last is the previous
-// decision.
+// add files a member under f.Nodes, f.Away or f.Out. If the member has an unexpired request to
+// stop, add also puts it in f.Marked. The last argument is the previous decision.
 //
-// A node that is asking to stop goes into f.Marked, with its request. In the other lists, the
-// request is cleared in two cases:
+// Only f.Marked always shows the request. The member's entry in the other lists has the request
+// cleared in two cases:
 //
-//   - It has expired. The node is then not in f.Marked either.
-//   - The node has asked for permission to stop, and is still waiting for its handover to begin.
-//     The engine won't stop meanwhile, so the request shouldn't affect any other rule.
+//   - The request has expired.
+//   - The node has asked for permission to stop, and is still waiting in line. Its engine won't
+//     stop meanwhile, so the request shouldn't affect other decisions.
 func (f *facts) add(n node, isActive bool, last *decision) {
 	n.InRestartWindow = f.Dates.isRecent(f.StoppedAt(n.Name), f.At)
 	if f.isMarked(n) {
@@ -114,13 +114,12 @@ func (f *facts) add(n node, isActive bool, last *decision) {
 	f.FailedOver = append(f.FailedOver, n.Name)
 }
 
-// classifyFailedOver looks at the nodes in the argument automatic, which were failed over
-// automatically, and finds those that are still in some bucket's map. There are two cases:
+// classifyFailedOver takes the nodes that were failed over automatically, and finds those that are
+// still in some bucket's map. That can have two causes:
 //
-//   - The failover has skipped the bucket on purpose, so the bucket waits for the node to come
-//     back. The node is moved from f.Away to f.Nodes.
-//   - The failover has begun in the bucket, but wasn't completed. The node is added to
-//     f.Unfinished.
+//   - The failover deliberately skipped the bucket, which is now waiting for the node to come back.
+//     The node moves from f.Away to f.Nodes.
+//   - The failover began in the bucket, but didn't finish. The node is added to f.Unfinished.
 func (f *facts) classifyFailedOver(automatic []string) {
 	if len(automatic) == 0 {
 		return

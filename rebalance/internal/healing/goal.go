@@ -79,8 +79,9 @@ func (g *goal) situation() string {
 	return fmt.Sprint(slices.Sorted(slices.Values(parts)))
 }
 
-// needsRepair reports whether a bucket has to be repaired before its replicas can be rebuilt: one
-// of its nodes is unusable, vbuckets are lost, or [isBlocked] applies.
+// needsRepair reports whether a bucket has to be repaired before its replicas can be rebuilt. That
+// is the case if one of its nodes is unusable, if it has lost vbuckets, or if a rebalance of it
+// might fail ([isBlocked]).
 func (g *goal) needsRepair(doc store.BucketDoc) bool {
 	return g.has(func(m member) bool { return !m.isUsable() && catalog.Needs(doc, m.Name) }) ||
 		slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Name == doc.Name && (isBlocked(b) || b.Map.Lost > 0) })

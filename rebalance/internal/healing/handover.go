@@ -133,7 +133,8 @@ var errTurnNotStored = errors.New("its turn could not be stored")
 //   - the failover log branch of every copy: see [Service.recordBranches].
 func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error {
 	n, timeout := r.node, releaseTimeout
-	// If the answer can still arrive before the deadline, a slow store must not make it late.
+	// The stopping node only waits for our answer until its deadline. If that deadline can still be
+	// met, shorten the timeout, so that a slow store doesn't make us miss it.
 	if left := n.Machine.Stop.Deadline.Sub(at); left > releaseTime/2 {
 		timeout = min(timeout, left-releaseTime/4)
 	}
@@ -150,12 +151,12 @@ func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error
 	return errors.Join(err, s.recordBranches(ctx))
 }
 
-// recordBranches polls all copies, and stores the branch of the failover log that each copy is on.
-// If a copy is still on that branch after a restart, its engine has stopped cleanly, and has lost
-// nothing. The regular polls aren't enough, because moves may have built or deleted copies since
-// the last one.
+// recordBranches polls all copies before a planned stop, and stores the newest entry of each copy's
+// failover log. If that entry is still the newest after the restart, the engine stopped cleanly and
+// lost nothing. The last regular poll won't do, because moves may have created or deleted copies
+// since.
 //
-// If a rebalance was interrupted, recordBranches also has the buckets repaired.
+// If a rebalance was interrupted, recordBranches also runs a repair of the buckets.
 func (s *Service) recordBranches(ctx context.Context) error {
 	docs, err := s.Buckets.List(ctx)
 	if err != nil {

@@ -51,10 +51,11 @@ func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	return steps
 }
 
-// incidentOf finds or begins the incident for a failover of the given nodes, and returns its index.
-// If the last incident is a refused failover of any of these nodes and is still open, it is
-// continued. Otherwise a new incident begins. The steps in the argument seen are added, unless the
-// incident already has them.
+// incidentOf returns the index of the incident under which to record a failover of the given nodes.
+// It reuses the latest incident if that is an unresolved refusal to fail over any of these nodes.
+// Otherwise it starts a new one.
+//
+// It adds the given observations to the incident's timeline, except those that are there already.
 func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
 	i := len(h.Incidents) - 1
 	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
@@ -111,8 +112,8 @@ func (f *facts) remedy(d *cluster.AutoFailoverDecision) string {
 	return advice.Refused(d.Nodes).String()
 }
 
-// endRefusal closes the open incident of a refused failover, if any. It adds text as the last step,
-// unless text is empty.
+// endRefusal marks the latest incident as resolved, if it is about a refused failover that is still
+// waiting for an operator. A non-empty text is appended to the incident's timeline.
 func endRefusal(h *catalog.Healing, at time.Time, text string) {
 	last := len(h.Incidents) - 1
 	if last < 0 || h.Incidents[last].ToDo == "" {
@@ -125,16 +126,18 @@ func endRefusal(h *catalog.Healing, at time.Time, text string) {
 	h.Incidents[last].ToDo = ""
 }
 
-// refusalOver returns the text with which to close the open incident of a refused failover, if that
-// refusal no longer applies. Otherwise it returns "".
+// refusalOver checks whether the latest incident is about a refused failover that no longer needs
+// an operator, for example because the nodes came back. If so, it returns the closing entry for the
+// incident's timeline. Otherwise it returns "".
 func (f *facts) refusalOver() string {
 	last := len(f.Incidents) - 1
 	if last < 0 || f.Incidents[last].ToDo == "" {
 		return ""
 	}
 	nodes := f.Incidents[last].Nodes
-	// A node in a crash loop hasn't come back for good. If each of its crashes began a new
-	// incident, those would soon displace all others.
+	// Keep the incident open if the node is in a crash loop, even though it is up right now.
+	// Otherwise each crash would start a new incident, and these would soon push all others out of
+	// the history.
 	back := f.names(func(n node) bool { return n.up() && !n.isInCrashLoop() })
 	switch members := lists.Intersect(nodes, f.names(func(node) bool { return true })); {
 	case f.Settings.Mode != cluster.AutoFailoverOn:
@@ -176,9 +179,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// A handover skips both of the things below. The limit max_nodes doesn't apply to it, so
-		// the incident doesn't mention that limit. And the node is added back automatically even if
-		// a rebalance was removing it, because its copies may be needed.
+		// A failover for a planned stop needs none of the code below. The limit on automatic failovers
+		// (max_nodes) doesn't apply, so the incident doesn't mention it. And the node is added back
+		// automatically even if a rebalance was removing it, because its copies may be needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -258,8 +261,9 @@ func (f *facts) rebuildResult() string {
 // failover.
 func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster.Incident {
 	var failedOver, awaited []string
-	// The nodes that a failed rebalance was removing get no advice here. The usual advice is a
-	// plain rebalance, which would undo their removal. The status says how to finish it instead.
+	// Give no advice about nodes that a failed rebalance was removing. The usual advice is to run a
+	// plain rebalance, which would undo their removal. The cluster's status says how to finish the
+	// removal instead.
 	leaving := doc.Healing.Leaving.Emptying()
 	for _, m := range doc.Members {
 		switch i := slices.IndexFunc(returns, func(r cluster.Return) bool { return r.Node == m.Name }); {
@@ -272,21 +276,21 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// This incident is a refused failover that still needs an operator. If its nodes are failed
-		// over all the same, the failover has skipped some buckets, which are waiting for those
-		// nodes to come back. The usual advice for failed-over nodes is a rebalance, but that would
-		// be refused now, so leave these nodes out.
+		// An incident that still needs an operator is a refused failover. If its nodes are failed over
+		// nevertheless, the failover was partial: it skipped some buckets, which are waiting for the
+		// nodes to come back. Don't give the usual advice to rebalance for these nodes, because a
+		// rebalance would be refused.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// Give advice about the incident's nodes that are failed over now. But a node may have
-			// been back since, or an operator may have taken charge of it, so that its present
-			// failover has nothing to do with this incident. Such a node gets no advice here.
+			// Give advice about those of the incident's nodes that are failed over now. Skip a node whose
+			// current failover is unrelated to this incident, because the node has been back since, or an
+			// operator has taken charge of it. Assume so if both of these hold:
 			//
-			// That is assumed to be so if two things hold. The node isn't going to be added back
-			// automatically. And the incident isn't included in the count of automatic failovers,
-			// because it was a planned handover, or because the count has been reset.
+			//   - The incident isn't part of the count of automatic failovers, because it was a planned
+			//     stop or the count has been reset.
+			//   - The node isn't going to be added back automatically.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

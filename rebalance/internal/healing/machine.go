@@ -58,8 +58,9 @@ type machine struct {
 	changed time.Time
 	// returned is the last time that a node came back after its failover had become due.
 	returned time.Time
-	// cutOff means that a failover was refused for lack of a majority, so the manager itself may be
-	// cut off. The timers are reset when the majority is back.
+	// cutOff means that a failover was refused because too few nodes seemed to be up, so the manager
+	// itself may be cut off from them. Once a majority is up again, every node's downtime is counted
+	// from zero.
 	cutOff bool
 	disks  disks
 
@@ -99,10 +100,10 @@ func (m *machine) observe(f *facts) (check []string) {
 	m.follow(f)
 	nodes := m.dueNodes()
 	if nodes == nil && !f.hasMajority() {
-		// Most nodes seem to be down, so the failover will be refused, and that refusal has to be
-		// reported. But a node whose agent is silent only counts as down if another node confirms
-		// that, and there may be no such node left. So include the nodes that are merely suspected
-		// to be down.
+		// Most nodes seem to be down. A failover will be refused, but it still has to be considered, so
+		// that the refusal gets reported. Normally a node with an unresponsive agent only counts as
+		// down if another node confirms that. There may be no node left to do so, so include
+		// unconfirmed outages too.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -117,9 +118,9 @@ func (m *machine) observe(f *facts) (check []string) {
 		m.checked, m.decision = nil, nil
 		return nil
 	case onlyWaiting && f.whyBusy() != nil && m.decision != nil:
-		// The only nodes to decide about are failed over already, apart from some buckets that
-		// couldn't be failed over safely. The last decision says why not, so keep it. A new
-		// decision would only say that the manager is busy, and would hide that reason.
+		// These nodes are already failed over, except in some buckets where that was unsafe. Keep the
+		// previous decision, which explains why. A new one would replace that explanation with "the
+		// manager is busy".
 		return nil
 	}
 	if err := cmp.Or(f.refusal(nodes), f.whyBusy()); err != nil {
@@ -146,7 +147,8 @@ func (m *machine) mustReset(f *facts) bool {
 		(m.last.Maintenance && !f.Maintenance) || f.Count < m.last.Count
 }
 
-// follow updates when each suspect node last worked, and which nodes are down.
+// follow updates two things from a new snapshot: when the downtime of each failing node began
+// (m.since), and which nodes are confirmed to be down (m.down).
 func (m *machine) follow(f *facts) {
 	since := map[string]time.Time{}
 	for _, n := range f.Nodes {
@@ -167,9 +169,9 @@ func (m *machine) follow(f *facts) {
 	}
 	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
-		// Nothing is gained by failing over a node that has no copies. The exception is a node that
-		// is being added back: it may already have joined a bucket, and would then block that
-		// bucket's rebuild.
+		// There is no point in failing over a node that holds no copies, unless it is in the middle of
+		// being added back. It may then already be one of a bucket's servers, and would keep that
+		// bucket's replicas from being rebuilt.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
@@ -203,13 +205,14 @@ func (m *machine) isOverdue(name string) bool { return !m.last.At.Before(m.deadl
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
-// dueAt returns when to decide about the nodes that are down. Nodes that fail at about the same
-// time should be failed over together. So the decision waits until each of them has been down for
-// long enough, and the set of down nodes has stopped changing.
+// dueAt returns when to decide on failing over the nodes that are down. Nodes that fail at about
+// the same time should be failed over together. So the decision waits until all of them have been
+// down for long enough, and the set of down nodes has stopped changing.
 //
-// Nodes that keep failing could put the decision off for ever, so the wait is limited. It ends when
-// the first node's failover is overdue by the duration in the setting After. But if a node whose
-// failover was due has only just come back, the decision still waits for a moment after that.
+// A series of failures could postpone the decision for ever, so there is a cutoff: the time at
+// which the first node's failover became due, plus the failover delay (the setting After). Even
+// then, the decision waits a moment longer if a node has just come back after its failover became
+// due.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time
@@ -227,10 +230,12 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
-// awaitedNodes returns the nodes that hold copies and may have gone down too, although that isn't
-// known yet. They delay a decision that is otherwise due. The reason is that outages are noticed at
-// different speeds. A killed engine is noticed at once. An unresponsive engine is only noticed
-// after a timeout, and witnesses may then have to confirm the outage.
+// awaitedNodes returns the nodes whose health has to be established before a due failover can be
+// decided. They hold copies, and may have gone down too without that being known yet.
+//
+// The wait is needed because outages are detected at different speeds. A killed engine is noticed
+// at once. An unresponsive one is only noticed after a timeout, and other nodes may then have to
+// confirm the outage.
 func (m *machine) awaitedNodes() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
@@ -276,8 +281,10 @@ func (m *machine) wait() time.Duration {
 	return pollInterval
 }
 
-// handleCheckResult records the result of a check. If the mode is "on", that includes the result of
-// the failover itself. A check that began before the timers were reset is ignored.
+// handleCheckResult records the outcome of checking whether the given nodes can be failed over
+// safely. If automatic failover is on, the check also carries out the failover, and the outcome
+// includes its result. The outcome is ignored if the nodes' downtime timers were reset during the
+// check.
 func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {

@@ -27,9 +27,9 @@ type ManagerProblem struct {
 	Reason string
 }
 
-// Problems lists the managers that are unfit to lead, or missing. A standby whose URL isn't in
-// m.Listed doesn't make up for a listed manager that is missing. The status counts managers in the
-// same way.
+// Problems lists the managers that are missing, or unfit to lead. If the managers' URLs are known
+// (m.Listed), a standby at any other URL is ignored, so it can't make up for a missing manager. The
+// cluster's status counts managers in the same way.
 func (m Managers) Problems() (problems []ManagerProblem) {
 	isStray := func(s store.Standby) bool {
 		return s.URL != "" && len(m.Listed) > 0 && !slices.Contains(m.Listed, s.URL)

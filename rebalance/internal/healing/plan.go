@@ -78,13 +78,13 @@ func (p plan) isWithin(earlier plan) bool {
 	return true
 }
 
-// otherCopies returns a refusal unless the bucket has other copies that can take over from the
-// given nodes. Three conditions must hold for each vbucket on those nodes:
+// otherCopies returns an error if failing over the given nodes would leave one of the bucket's
+// vbuckets without a usable copy. Each vbucket on those nodes must meet three conditions:
 //
-//   - It also has copies on other nodes.
+//   - It has copies on other nodes.
 //   - All of those other nodes are up.
-//   - If its active is on one of the given nodes and still answers, at least one of the other nodes
-//     isn't full.
+//   - At least one of those other nodes isn't full. This is only required if the active is being
+//     failed over although it still responds.
 func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.Part) error {
 	up, gone := f.names(node.up), lists.Union(nodes, lists.Intersect(f.Unfinished, part.Nodes))
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
@@ -101,8 +101,9 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 			return refuse(cluster.RefusedNoCopy, "%s", lost.Losses())
 		}
 		silent = lists.Union(silent, lists.Exclude(left, up...))
-		// A node with a bad disk still serves reads. So failing it over gains nothing if all the
-		// nodes that could take over are full too.
+		// A node can be up and still be failed over, because its disk is bad. It then refuses writes,
+		// but serves reads. Failing it over gains nothing if all the nodes that could take over are
+		// full, and so refuse writes too.
 		if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
 			successors = lists.Union(successors, left)
 		}

@@ -18,11 +18,12 @@ import (
 // The functions in this file update the stored state of healing: the pending rebuild, returns and
 // failbacks, and the incidents that describe them.
 
-// recordEnd updates h after a step that the manager took on its own, such as a rebuild, has ended.
-// It isn't called if the step had to make way for another operation.
+// recordEnd updates the stored state after the end of a step that the manager started by itself,
+// such as a rebuild of replicas. It isn't called for a step that was interrupted by another
+// operation.
 //
-// The argument r is the report of the step's rebalance, or nil if the step has started none. The
-// argument last describes the latest failed attempts at the step.
+// The report is that of the step's rebalance, or nil if none was started. The [failure] describes
+// the step's latest failed attempts.
 func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now time.Time) {
 	hasFailed := r == nil || r.Outcome == cluster.Failed
 	switch {
@@ -34,14 +35,14 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
 	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
-		// An operator has stopped a rebuild that [Service.Reconcile] had started. Such a rebuild
-		// isn't stored in h.Rebuild. Record that it was cancelled, so that Reconcile doesn't start
-		// it again.
+		// An operator has stopped a rebuild of replicas that [Service.Reconcile] started. (Unlike
+		// automatic rebuilds, these leave h.Rebuild nil.) Record the cancellation, so that Reconcile
+		// doesn't start the rebuild again.
 		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
-		// There is nothing to record: this step is no rebuild, or its rebuild has been cancelled or
-		// replaced since the step began. So the cases below can assume that the step belongs to
-		// h.Rebuild.
+		// There is nothing to record: either the step isn't a rebuild of replicas, or that rebuild was
+		// cancelled or replaced while the step ran. In all the cases below, the step is part of the
+		// rebuild in h.Rebuild.
 	case s.order.Buckets == nil:
 		h.EndRebuild(now, s.basis.rebuildResult())
 	case r == nil: // the step has failed before its rebalance started, and is retried soon
@@ -98,7 +99,9 @@ func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 	}
 }
 
-// exceptInDoubt returns a clause about the vbuckets that a rebalance has skipped, or "".
+// exceptInDoubt returns a clause to append to the description of a rebalance, of the form ", except
+// for 3 vbuckets whose ...". It covers the vbuckets that were skipped because their copies may be
+// wrong, and is "" if there are none.
 func exceptInDoubt(r *cluster.Report) string {
 	skipped := 0
 	for _, b := range r.Buckets {
@@ -129,9 +132,9 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 	h.SortReturn(name, healthySince, now)
 }
 
-// expectReturns records that the given nodes, which the plan p fails over, are to be added back
-// automatically. It also adds them to h.Count, the number of automatic failovers, unless they are
-// counted already.
+// expectReturns records that the given nodes, which are being failed over, are to be added back
+// automatically. It also increases h.Count, the number of automatic failovers, by one for each node
+// that isn't counted yet.
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	for _, name := range nodes {
@@ -200,18 +203,20 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 	}
 }
 
-// rebalanceEnded updates h after a rebalance that an operator has started.
+// rebalanceEnded updates the stored state after a rebalance that an operator started.
 //
-// Starting that rebalance may have cancelled a pending automatic rebuild, which is then passed in
-// the argument replaced. The rebuild is reinstated if the rebalance has failed before it moved
-// anything in some bucket. The argument isWhole means that the rebalance was meant to balance all
-// buckets, and that all active members are up.
+// Starting the rebalance may have cancelled a scheduled rebuild of replicas, which is passed as the
+// third argument. If the rebalance failed, and left any bucket untouched, that rebuild is scheduled
+// again.
+//
+// isWhole is true if the rebalance was meant to balance all buckets, and all active members are up.
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
 	if r.Outcome != cluster.Failed {
-		// The rebalance has just chosen the actives of these buckets, so no failback may move them
-		// again. The buckets' failbacks were already removed when it began. But it also repairs the
-		// buckets, and a repair that replaces an active with a replica records a new failback.
+		// The rebalance has just placed the actives of these buckets, so drop any stored plans to move
+		// actives back (failbacks). That was already done when the rebalance began, but there may be
+		// new ones: the rebalance also runs repairs, and a repair stores a failback when it promotes a
+		// replica.
 		endFailbacksIn(h, r.Buckets)
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced

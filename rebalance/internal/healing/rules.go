@@ -31,8 +31,8 @@ type facts struct {
 	// members that a bucket is waiting for. A bucket waits for a node if the node's failover has
 	// skipped that bucket.
 	Nodes []node
-	// Away are the failed-over members that the manager is to add back automatically. It leaves out
-	// those that some bucket is still waiting for, which are in the field Nodes.
+	// Away are the failed-over members that the manager will add back automatically. A member whose
+	// failover skipped some bucket is listed in Nodes instead.
 	Away []node
 	// Out are the failed-over members without a pending return.
 	Out []node
@@ -83,8 +83,9 @@ type facts struct {
 	// InSync names the buckets whose replicas are all proved to be in sync. That is expensive to
 	// find out, so the list stays empty unless a failback or a handover could begin.
 	InSync []string
-	// Refilling has, by bucket, the nodes with a replica that is new or has lost data, and is still
-	// catching up. Like InSync, it stays empty unless a failback or a handover could begin.
+	// Refilling lists, by bucket, the nodes with a replica that is still catching up because it is
+	// new or has lost data. Like InSync, it is only filled in when actives could be moved off a
+	// stopping node, or back to their original node.
 	Refilling map[string][]string
 	// Findings has the copies that differ or are unreadable. It is read together with Buckets.
 	Findings map[string]findings.Bucket
@@ -213,9 +214,10 @@ func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspec
 // rebootedNodes returns the nodes that were failed over for a planned stop, and are healthy again,
 // but haven't rejoined their buckets yet.
 //
-// Such a node can't rejoin while another node is down, so it waits for the automatic failover of
-// that other node. To keep it from preventing that very failover, it counts as up when the majority
-// is checked, and doesn't count towards the limit max_nodes.
+// These nodes need special treatment to avoid a deadlock. If another node is down, they can't
+// rejoin until it has been failed over, so they must not stand in the way of that failover. They
+// therefore count towards the majority of nodes that must be up, and don't count against the limit
+// on automatic failovers (max_nodes).
 func (f *facts) rebootedNodes() (names []string) {
 	for _, p := range f.Returns {
 		if p.Planned && f.member(p.Node).isHealthy() {
@@ -262,9 +264,11 @@ func (f *facts) refusal(nodes []string) error {
 	return f.plan(nodes, nil).refusal()
 }
 
-// clusterRefusal is the part of [facts.refusal] that concerns the whole cluster rather than single
-// buckets. The argument nodes is only used to check the limit max_nodes. That limit doesn't apply
-// to handovers, so they pass nil.
+// clusterRefusal returns a cluster-wide reason not to fail over, such as a maintenance window, or
+// nil. [facts.refusal] adds the reasons that concern single buckets.
+//
+// The nodes are only needed to check the limit on automatic failovers (max_nodes). Pass nil for a
+// planned stop, to which that limit doesn't apply.
 func (f *facts) clusterRefusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	switch {

@@ -211,10 +211,9 @@ func (s *Service) Returns() (all []cluster.Return) {
 // Failbacks returns the nodes that are waiting for their actives to be moved back to them, for
 // [cluster.Status].Failbacks.
 //
-// A failback is also stored whenever a node hands over its actives before a planned stop. But that
-// is only a precaution, for the case that the node then isn't failed over. So Failbacks returns
-// nothing while a stop is under way, and leaves out the nodes that are failed over or being added
-// back.
+// It doesn't report the failback that is stored before each planned stop. That one is only a
+// precaution, in case the node gives up its actives and then isn't failed over. So the result is
+// empty while a stop is under way, and omits nodes that are failed over or being added back.
 func (s *Service) Failbacks() []string {
 	last := s.latestDecision()
 	if last.awaitsStop {

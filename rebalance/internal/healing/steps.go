@@ -135,9 +135,11 @@ func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	})
 }
 
-// saveDiverged saves the changes that the failed-over node next.nodes[0] has, but that the current
-// actives lack. If next is a [returnStep], saveDiverged also adds the node back, before any other
-// operation can change the cluster.
+// saveDiverged saves the changes that a failed-over node has, but that the current actives lack.
+// The node is the first one that the step names.
+//
+// For a [returnStep], saveDiverged then adds the node back, without letting any other operation
+// change the cluster in between.
 func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	name := next.nodes[0]
 	// Let the node load its buckets first. That may take long, and no other operation can run
@@ -175,13 +177,13 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	})
 }
 
-// interrupt stops a running rebuild or failback, so that the failed-over node next.nodes[0] can be
-// added back. That node must have loaded its buckets.
+// interrupt makes way for adding back a failed-over node, the first one that the step names. It
+// stops a running rebalance that is rebuilding replicas or moving actives back. The node must have
+// loaded its buckets.
 //
-// A rebuild is only stopped if that node's old copies still have at least half of the data that the
-// rebuild has to copy. If several nodes are due to be added back, that threshold is divided by
-// their number. With less, the rebuild is faster than adding the node back, because it uses the
-// disks of all surviving nodes.
+// A rebuild is only stopped if the node's old copies hold at least half of the data that the
+// rebuild has to copy. Otherwise the rebuild is the faster way, because it uses the disks of all
+// surviving nodes. If n nodes are due to be added back, the threshold is 1/n of that half.
 //
 // Each node gets only one chance to stop the rebuild. Otherwise a node that keeps failing to rejoin
 // could keep the rebuild from ever finishing.

@@ -62,9 +62,11 @@ func (g *goal) partialFailover(nodes []string) catalog.Failover {
 	return catalog.Failover{Kind: catalog.PartialFailover, FailoverRequest: request}
 }
 
-// safePart plans a failover of the given nodes in only those buckets in which it loses no data. If
-// the argument forecast is set, this is a dry run. Otherwise safePart also records the state of the
-// copies, which the failover itself needs: see [failover.Failovers.CheckEach].
+// safePart plans a partial failover of the given nodes, which covers only the buckets that would
+// lose no data.
+//
+// If forecast is true, this is a dry run. Otherwise safePart also records the state of the copies,
+// as required before the failover is carried out: see [failover.Failovers.CheckEach].
 func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, forecast bool) (p plan, err error) {
 	p.scope = failover.Scope{}
 	leaving := map[string][]string{}
@@ -87,13 +89,12 @@ func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, foreca
 	return p, err
 }
 
-// recordWaiting records which buckets a partial failover has skipped, so that these buckets wait
-// for its nodes to come back. The list is kept in each node's [catalog.PendingReturn], in the field
-// Without.
+// recordWaiting records, for each node of a partial failover, which buckets were skipped. These
+// buckets wait for the node to come back. The list is stored in [catalog.PendingReturn].Without.
 //
-// If a node was already failed over, its list may only shrink. A bucket that isn't on the list may
-// already have begun to fail the node over. The node's copies may then be outdated, so that bucket
-// must not begin to wait for them.
+// If the node was already failed over, no bucket is added to its list. The earlier failover may
+// already have begun in such a bucket, so the node's copies there may be outdated, and the bucket
+// must not wait for them.
 func recordWaiting(h *catalog.Healing, p plan, f *facts) {
 	for _, name := range p.nodes {
 		switch next := f.nextReturn(name, p); {

@@ -66,9 +66,9 @@ type connection struct {
 	node    string
 	idle    IdleSince
 
-	// These fields are only used to check the buckets, by one goroutine at a time. The field loaded
-	// has an entry for each idle bucket that the node was seen to serve. The entry's value is the
-	// time at which the bucket became idle.
+	// These fields are only used by the checks of the buckets, one goroutine at a time. The map
+	// loaded lets a check skip idle buckets that the node is known to serve. For each such bucket, it
+	// holds the time at which the bucket became idle.
 	usage  usageReader
 	loaded map[string]time.Time
 

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Ephemeral is the part of [Memory] that only ephemeral buckets have. Since 0.8.
+// Ephemeral holds the statistics in [Memory] that only apply to ephemeral buckets. It was added in
+// release 0.8.
 type Ephemeral struct {
 	// Tombstones is the estimated memory used by tombstones, and TombstoneAge is how long the
 	// engine keeps them.
@@ -15,10 +16,12 @@ type Ephemeral struct {
 	// Above HighWatermark, a cache evicts documents down to LowWatermark. Both are percentages of
 	// the quota, and 0 unless the bucket is a cache.
 	LowWatermark, HighWatermark int
-	// Unevictable is the memory that a bucket which deletes documents to make room would still use
-	// after it has evicted all that it can. Engines never evict from replicas. They evict from the
-	// active copies until these fit into their share of the low watermark, which is in proportion
-	// to their number.
+	// Unevictable is the memory that would still be in use after the engine had evicted all that it
+	// can. It only applies to buckets that delete documents to make room.
+	//
+	// Engines never evict from replicas, and only shrink the actives to their share of the low
+	// watermark. For example, if a third of a node's copies are active, the actives keep a third of
+	// the low watermark.
 	Unevictable uint64
 	// Pinned is the estimated memory that can't be freed by eviction because of durable writes.
 	// After a durable write has completed, the engine keeps its prepare for as long as it would

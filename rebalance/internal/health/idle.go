@@ -39,12 +39,12 @@ type bucketReader interface {
 // The zero value has read nothing yet.
 type usageReader struct {
 	last map[string]usageReading
-	// count is the number of readings so far.
+	// count is how many times any bucket's statistics have been read.
 	count uint64
-	// others is the engine's total request count, minus the counts in the last readings of all
-	// buckets. This remainder includes, for example, the requests to buckets that have been
-	// deleted. A request to an idle bucket that isn't read would raise it. So if the remainder is
-	// the same at the next check, no idle bucket has had a request.
+	// others detects requests to idle buckets without reading those buckets. It is the engine's total
+	// request count, minus each bucket's count as of its last reading. If this difference is
+	// unchanged at the next check, none of the unread buckets has had a request. It needn't be zero:
+	// for example, it includes the requests to deleted buckets.
 	others uint64
 }
 
@@ -92,9 +92,12 @@ func (u *usageReader) read(ctx context.Context, engine bucketReader, buckets []s
 	return all, nil
 }
 
-// due returns the buckets that must be read, and the remaining idle ones. The busy buckets come
-// last, so that as few requests as possible arrive between reading their counts and reading the
-// engine's total.
+// due splits the buckets into those whose statistics must be read now, and idle ones that may be
+// skipped. The first list has the idle bucket with the oldest reading, followed by all busy
+// buckets.
+//
+// The busy buckets come last because their request counts are compared with the engine's total,
+// which is taken from the final reading. As few requests as possible should arrive in between.
 func (u *usageReader) due(buckets []string) (due, idle []string) {
 	for _, name := range buckets {
 		if u.last[name].idle {
@@ -115,9 +118,9 @@ func (u *usageReader) requests() (sum uint64) {
 	return sum
 }
 
-// update reads a bucket's usage. The argument unrequested means that the bucket has had no requests
-// since its last reading. In that case update skips the reading, provided that the bucket's copies
-// and failure counters are unchanged too.
+// update reads a bucket's usage statistics. If the caller knows that the bucket has had no requests
+// since its last reading, it passes true as the last argument. The reading is then skipped, unless
+// the bucket's copies or its counts of disk failures have changed.
 func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
 	was, known := u.last[bucket]
 	reading := usageReading{since: engine.idleSince(ctx, bucket)}
@@ -145,8 +148,8 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	return nil
 }
 
-// idleSince reports whether a bucket has neither changed nor failed since an earlier reading, and
-// is well within its memory.
+// idleSince reports whether a bucket has been idle and healthy since an earlier reading: it has had
+// no requests, changes or disk failures, and its memory usage is well below the limit.
 func (r usageReading) idleSince(was usageReading) bool {
 	return r.requests == was.requests && r.since.Equal(was.since) && r.Memory.Refused == was.Memory.Refused &&
 		!r.RefusesTraffic && r.failures == was.failures && r.Disk.Used == was.Disk.Used &&

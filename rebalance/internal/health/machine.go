@@ -31,8 +31,9 @@ const (
 	// many start at once in large clusters.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
-	// bucketDelay makes the bucket checks run just after the polls of the vbucket copies. Those
-	// polls have the same interval, and their fresh results tell the checks which buckets are idle.
+	// bucketDelay offsets the checks of a node's buckets, so that each runs just after the janitor's
+	// poll of the vbuckets, which has the same interval. A check can then use that poll's fresh
+	// results to tell which buckets are idle.
 	bucketDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take
 	// a moment to load.
@@ -334,9 +335,9 @@ func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []
 	return m.updateState(n, now)
 }
 
-// handleInspection handles the result of a check of the buckets. The map found has an entry for
-// each bucket that the node does not serve, which is true if the node is loading that bucket. usage
-// is nil if it was not requested.
+// handleInspection handles the result of checking a node's buckets. The first map has an entry for
+// each bucket that the node doesn't serve: true if the node is loading the bucket, and false
+// otherwise. The usage map is nil if the check didn't ask for usage.
 func (m *machine) handleInspection(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]

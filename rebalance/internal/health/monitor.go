@@ -38,8 +38,8 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
-	// Former returns the buckets that a node may still have although it was failed over. Only their
-	// statistics show whether its disk works. Former may be nil.
+	// Former returns the buckets that a failed-over node may still have. The monitor reads their
+	// statistics, because nothing else shows whether that node's disk works. Former may be nil.
 	Former func(node string) []string
 	// Connect connects to a node, whose address may have changed since the last call. If Connect is
 	// nil, no node is checked.
@@ -385,8 +385,9 @@ func (p *process) ask(c *actors.Context, name string) {
 	})
 }
 
-// inspectLimit is the timeout for checking the buckets of a node. After a new connection, the node
-// keeps its previous state until the first such check has ended, so this also limits that delay.
+// inspectLimit is the timeout for checking the buckets of a node. It also bounds how long a
+// reconnected node keeps its old state, because the state is only updated once the first check on
+// the new connection has ended.
 const inspectLimit = 3 * time.Second
 
 func (p *process) inspect(c *actors.Context, e inspect) {
@@ -411,9 +412,10 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 	})
 }
 
-// formerUsage returns the usage of the buckets that a failed-over node still has. It never reports
-// the node's memory as full. Only the rebalance that brings the node back can free memory there, so
-// a lack of memory must not keep the node out.
+// formerUsage returns the usage of the buckets that a failed-over node still has.
+//
+// It clears their memory limit, so that the node never counts as out of memory. That would keep the
+// node from being added back, yet only the rebalance that adds it back can free its memory.
 func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
 	unready, err := connection.Unready(ctx, buckets)
 	if err != nil {

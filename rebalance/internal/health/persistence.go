@@ -38,7 +38,8 @@ type mark struct {
 
 // backlog follows the unpersisted changes of one bucket on one node.
 type backlog struct {
-	// copies is the answer to the latest poll, and polled is when that was asked.
+	// copies is the state of the node's copies at the latest poll. The field polled is when that poll
+	// was sent.
 	copies map[uint16]workercmd.Copy
 	load   string
 	polled time.Time
@@ -73,9 +74,9 @@ func (b *backlog) observe(answer workercmd.Copies, now time.Time) {
 	}
 }
 
-// follow updates b.marks for one copy after a poll. It drops the seqnos that the copy has persisted
-// by now. If the copy still has unpersisted changes, and a new entry is due, it records the copy's
-// high seqno with the current time.
+// follow updates b.marks, which tracks the age of unpersisted changes, from one copy's state in a
+// poll. It drops the marks whose seqnos are now on disk. If the copy still has unpersisted changes,
+// it adds a mark with the high seqno and the current time, at most once per [markInterval].
 func (b *backlog) follow(vb uint16, c workercmd.Copy, now time.Time) {
 	marks := b.marks[vb]
 	for len(marks) > 0 && marks[0].seqno <= c.Persisted {

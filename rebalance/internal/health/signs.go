@@ -25,7 +25,8 @@ const (
 	trafficTimeout = 15 * time.Second
 )
 
-// failureCounters are the counters of one bucket, and when each last showed a failure.
+// failureCounters holds a bucket's latest usage statistics. It also records when they last showed a
+// failed disk write, a failed disk read, or that all writes were refused for lack of memory.
 type failureCounters struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
@@ -70,9 +71,11 @@ func (c failureCounters) after(u Usage, now time.Time) failureCounters {
 
 func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
 
-// isOutOfMemory reports whether the bucket has no memory for writes. A bucket that ejects documents
-// doesn't count as out of memory just because it is above its limit. Such a bucket often exceeds
-// the limit briefly, even under a read-only load.
+// isOutOfMemory reports whether the bucket has no memory for writes.
+//
+// If the bucket can eject data, being above its memory limit isn't enough, because that often
+// happens briefly, even under a read-only load. Such a bucket must also have stayed above the limit
+// without accepting a write, or have more unejectable data than the limit allows.
 func (c failureCounters) isOutOfMemory() bool {
 	return c.staysAbove || (c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full))
 }
@@ -184,8 +187,8 @@ type outages [3]time.Time
 
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
-// dropCurrent removes the current outage from o, because the engine was stopped on purpose; since
-// is when that outage began. The node only counts as flapping again after another crash.
+// dropCurrent forgets the outage that began at the given time, because it turned out to be a
+// deliberate stop of the engine. It then takes another crash for the node to count as flapping.
 func (o *outages) dropCurrent(since time.Time) {
 	if !o[2].Before(since) {
 		*o = outages{{}, o[0], o[1]}

@@ -109,8 +109,8 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
 	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
 		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
-		// A problem on another node can get in the way of the failover: each crash there may cost
-		// the majority, or a copy that the failover needs.
+		// Don't promise an automatic failover if another node is in a crash loop. Each of its crashes
+		// may leave too few nodes up for a failover, or take away a copy that the failover needs.
 		interferes := func(m cluster.Member) bool {
 			return m.Membership == cluster.Active && !slices.Contains(down, m.Name) && !healthOf(m.Name).CrashingSince.IsZero()
 		}
@@ -121,11 +121,12 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 	}
 }
 
-// evadesFailover reports whether a node that is down may never be failed over automatically. The
-// argument after is how long a node must be down before that happens. There are two such cases:
-//   - The node is flapping, so the wait starts anew each time that it comes back.
-//   - The engine is in a crash loop, for which the wait counts from the first crash, and that wait
-//     is already over. Something else must then be preventing the failover.
+// evadesFailover reports whether automatic failover can't be relied on to handle a node that is
+// down. The duration is how long a node must be down before it is failed over. There are two such
+// cases:
+//   - The node is flapping. Its downtime restarts from zero each time it comes back.
+//   - The engine has been in a crash loop for longer than that duration. The whole loop counts as
+//     downtime, so something else must be preventing the failover.
 func evadesFailover(n health.Node, after time.Duration) bool {
 	if n.CrashingSince.IsZero() {
 		return n.IsFlapping
@@ -133,10 +134,12 @@ func evadesFailover(n health.Node, after time.Duration) bool {
 	return time.Since(n.CrashingSince) > after
 }
 
-// startOrFailOver advises starting the nodes in down, or failing them over. The argument unpolled
-// lists the nodes that are up, but don't answer in time. No failover is suggested if a node in down
-// may still serve clients, and the nodes that would take over from it are in unpolled. Such a
-// failover could stop halfway, and take working vbuckets offline.
+// startOrFailOver advises the operator to start the nodes that are down, or to fail them over. The
+// last argument lists the nodes that are up, but too slow to answer the manager's polls.
+//
+// It doesn't suggest a failover if a down node may still be serving clients, and one of the slow
+// nodes would have to take over from it. That failover could stop halfway, and take working
+// vbuckets offline.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
 	var mayServe, slow []string
 	for _, n := range statuses {
@@ -241,10 +244,9 @@ func adviceForMissingCopies(
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
-		// Only advise completing the node's failover if that loses no data, which the function safe
-		// checks. But that function assumes that every other node still has all its data, even if
-		// it is down. A restarting node may have lost some, so give no such advice during a
-		// restart.
+		// Only advise finishing the node's failover if that loses no data. The check for that assumes
+		// that every other node still has all its data, even if it is down. A restarting node may have
+		// lost some, so give no such advice while any node is restarting.
 		case !restarting && safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
@@ -372,7 +374,8 @@ func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
 		slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return len(repairs[doc.Name].Bucket.Kept) > 0 })
 }
 
-// remaining returns the advice for work that is left when no copies are missing.
+// remaining returns the advice for a cluster that lacks no copies, but still has unfinished work:
+// an operator's removal of nodes, or a node that has only rejoined some of its buckets.
 func (p plans) remaining() []cluster.Remedy {
 	if p.finish == nil && p.halfBack {
 		return remedies(advice.Healed(nil))

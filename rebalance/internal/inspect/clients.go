@@ -54,10 +54,11 @@ func (in *Inspector) clientProblems(docs []store.BucketDoc) []cluster.HealthProb
 	return problems
 }
 
-// connectionWarnings returns the warnings about the ports for clients, and about the certificates
-// that agents report. It avoids duplicates in two ways. If a port presents a certificate, only the
-// warning about that port mentions the certificate. And if several settings of an agent depend on
-// one certificate, that agent gets a single warning.
+// connectionWarnings returns the warnings about the nodes' client ports, and about agents'
+// certificates that expire soon.
+//
+// An agent gets one warning per certificate, even if several of its settings use that certificate.
+// It gets none for a certificate that a client port presents, because the port's warning covers it.
 func (in *Inspector) connectionWarnings(members []cluster.Member) []cluster.NodeWarning {
 	ports := in.ClientCheck()
 	warnings, onPorts := slices.Clone(ports.Warnings), map[string]bool{}

@@ -250,7 +250,8 @@ func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Find
 	return found
 }
 
-// releaseAdvice returns how to end a hold.
+// releaseAdvice says what an operator can do about a vbucket that the janitor has left unrepaired
+// for the given reason.
 func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 	var (
 		waiting  *cluster.WaitingForNodes

@@ -228,8 +228,8 @@ func collectBackup(out chan<- prometheus.Metric, bucket string, status cluster.B
 	gauge(out, backupFailedDesc, oneIf(status.Error != ""), bucket)
 }
 
-// Descriptions of the nodes' metrics. The series of a node stay until it is removed, so that no
-// alert resolves itself.
+// Descriptions of the nodes' metrics. A node's series are exported for as long as the node is a
+// member, because a firing alert would look resolved if its series disappeared.
 var (
 	nodeUpDesc = newDesc("shearpin_node_up",
 		"Whether the node is up. It is missing until the manager knows.", "node")

@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-// adviceForRoom handles the case that the status advises a rebalance to build missing replicas, but
-// that the replicas don't fit into their bucket's memory quota. The rebalance would then be
-// refused, so adviceForRoom returns advice on how to make room first.
+// adviceForRoom returns advice on making room for missing replicas that don't fit into their
+// bucket's memory quota. It only does so if the status advises a rebalance to build those replicas,
+// because that rebalance would be refused.
 func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy) {
 	if !slices.ContainsFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command == advice.TooFewReplicas().Command }) {
 		return nil

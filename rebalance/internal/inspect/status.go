@@ -102,9 +102,11 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// The janitor has left this vbucket unrepaired. That needs an operator's decision, with
-			// two exceptions. If the janitor was waiting for nodes, those are up or failed over by
-			// now. And if the vbucket is lost, the map already shows that.
+			// The janitor has left this vbucket unrepaired, which normally calls for an operator's
+			// decision. Two of its reasons don't count here:
+			//
+			//   - It was waiting for nodes. By now, those are up or failed over.
+			//   - The vbucket is lost. The map already shows that.
 			kind := cluster.KindOfHold(why)
 			held = held || (kind != cluster.HeldWaiting && kind != cluster.HeldLost)
 			waited = waited || kind == cluster.HeldWaiting
@@ -118,11 +120,11 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
-			// This function reports whether it is safe to advise failing the node over. If the
-			// janitor's last run had to wait for nodes that are back by now, the manager's
-			// knowledge of what a failover would lose is outdated, and the failover may be refused.
-			// So don't advise it if the node can be added back instead, which works during that
-			// time too.
+			// Report whether it is safe to advise failing the node over.
+			//
+			// If the janitor's last run was waiting for nodes that have since come back, the manager's
+			// view of what a failover would lose is out of date, and the failover may be refused. Adding
+			// the node back works even then, so prefer that if it is possible.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false
@@ -254,8 +256,8 @@ func bucketStatus(doc store.BucketDoc, last orchestrator.Repair, statuses []clus
 	return s
 }
 
-// wasRecreated reports whether a hold is out of date, because a rebalance has created the lost
-// vbucket again.
+// wasRecreated reports whether the janitor's reason for leaving a vbucket unrepaired is out of
+// date: the janitor found the vbucket lost, but a rebalance has since recreated it.
 func wasRecreated(doc store.BucketDoc, vb uint16, held error) bool {
 	var lost *cluster.NoData
 	return errors.As(held, &lost) && int(vb) < len(doc.Map) && doc.Map[vb].Active() != vbmap.Undefined

@@ -45,8 +45,9 @@ type Gap struct {
 	// its engine was killed or given older files, if it may have been rolled back, or if it is new.
 	// A failover can't rely on such a copy, and counts it like a voter that is lost.
 	Forgot bool
-	// Undecided means that the copy is only suspected of having forgotten, and that the other
-	// copies can disprove the suspicion when they answer: see unchanged.go.
+	// Undecided means that Forgot was only set as a precaution after a restart. The vbucket's other
+	// copies haven't all answered yet, and may still prove that this copy lost nothing: see
+	// unchanged.go.
 	//
 	// Invariant: Undecided is only set together with Forgot.
 	Undecided bool
@@ -130,9 +131,9 @@ type poll struct {
 	// restarts says, for each node that has answered, whether and how its engine has restarted
 	// since the previous poll.
 	restarts map[string]restart
-	// suspect means that a crash may have wiped out everything that clients wrote: an engine may
-	// have crashed after clients could write to the bucket. So even if all copies are empty now,
-	// the tracker can't assume that there was nothing to lose.
+	// suspect means that an engine may have crashed after clients were let into the bucket. The crash
+	// may have wiped out everything that they wrote, so empty copies don't prove that the bucket was
+	// never written to.
 	suspect bool
 }
 
@@ -209,8 +210,8 @@ func (t *Tracker) Observe(in Poll) {
 	}
 }
 
-// judge updates the gaps and proofs of all copies, and returns the changes that each node has yet
-// to persist.
+// judge uses a poll to update which copies are in sync, and to advance each [proof] that a copy no
+// longer counts towards durable writes. It returns the changes that each node has yet to persist.
 func (t *Tracker) judge(p *poll) disks {
 	goals, disks := map[Key]uint64{}, disks{}
 	t.gaps = make(map[Key]Gap, len(p.before))
@@ -238,9 +239,9 @@ func (t *Tracker) judge(p *poll) disks {
 	return disks
 }
 
-// track reports whether the tracker records gaps for this bucket. A new bucket has nothing to lose,
-// so it gets no gaps at first. track turns the recording on as soon as a poll shows that clients
-// may have written to the bucket. Any of these signs is enough:
+// track turns on the tracking of out-of-sync copies if a poll shows that clients may have written
+// to the bucket, and reports whether tracking is on. It is off for a new bucket, which has nothing
+// to lose. Any of these signs turns it on:
 //   - A copy has documents.
 //   - All actives serve clients.
 //   - An engine may have crashed, and so may have wiped out what clients wrote.
@@ -253,9 +254,9 @@ func (t *Tracker) track(p *poll) bool {
 		vb := uint16(i)
 		served = served && p.serves(vb, chain.Active())
 		if t.recordLost && p.serves(vb, chain.Active()) {
-			// The stored record was unreadable, so every copy was given a gap as a precaution. This
-			// active doesn't need one, because it serves clients. A manager only lets clients onto
-			// a node after it has dealt with any loss there.
+			// The tracker's stored record was unreadable, so every copy was marked as out of sync as a
+			// precaution. Undo that for an active that serves clients, because a manager only lets
+			// clients onto a node after it has dealt with any data loss there.
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -282,8 +283,8 @@ func (p *poll) hasDocuments() bool {
 	return false
 }
 
-// nextGap returns a copy's gap after a poll, following the table at the top of this file. The
-// result behind is false if the copy is in sync.
+// nextGap returns whether a copy is out of sync after a poll, and if so, the [Gap] that describes
+// what it may lack. It implements the state table at the top of this file.
 func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind bool) {
 	gap, behind = p.before[c.Key]
 	gap.Excluded = gap.Excluded && p.staysExcluded(c)
@@ -305,10 +306,9 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The copy may have lost writes in a restart. If the answers of the other copies could
-		// still show that it hasn't, the gap is marked as undecided. That requires the restart to
-		// be the only reason to suspect a loss, because those answers can't disprove any other
-		// reason.
+		// The copy may have lost writes in a restart. Mark that as undecided if the other copies could
+		// still prove otherwise when they answer. They can only clear a suspicion that stems from the
+		// restart, so don't if there was already another reason to suspect a loss.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):
@@ -322,21 +322,21 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	return gap, behind
 }
 
-// hasCaughtUp reports whether a replica has reached the seqno that its active had in this poll, or
-// in the previous poll. The previous poll counts because under load the replica may always trail
-// the active's current seqno.
+// hasCaughtUp reports whether a replica has reached its active's high seqno. The seqno from the
+// previous poll is good enough, because under load a replica may always trail the current one.
 //
-// A replica on a restarted node only counts as caught up once that node admits clients. The check
-// is needed because an agent of release 0.6 restores the stream before admission.
+// The replica's node must also be open to clients. This matters after a restart, because an agent
+// of release 0.6 reopens the replica's stream before the manager has let clients back in.
 func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || (hasGoal && has >= goal))
 }
 
-// Unsettled reports whether the tracker is waiting for something that further polls may show: that
-// a copy has caught up, that a departed voter is out of the topology, or that a new active has
-// committed the writes that it inherited.
+// Unsettled reports whether the tracker is waiting for later polls to show any of the following:
+//   - A copy has caught up.
+//   - A copy that has left its chain no longer counts towards durable writes.
+//   - A new active has committed the durable writes that were pending when it was promoted.
 func (t *Tracker) Unsettled() bool { return len(t.gaps)+len(t.departed)+len(t.inherited) > 0 }
 
 // CatchingUp counts the replicas that are expected to catch up: they are not in sync, but their

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// The streams into a node end when its workers do. That happens when the node's agent restarts, and
-// when the node gets another address or another agent. After the manager has learnt of such an
-// event, it takes some more seconds until a poll shows that the streams are gone, and the replicas
-// get their gaps.
+// All streams into a node end when the node's agent restarts, or when the node gets another address
+// or another agent, because the workers that run the streams end too. The manager learns of such an
+// event a few seconds before a poll shows that the streams are gone, and the replicas are marked as
+// out of sync.
 //
 // During those seconds, the status must not say that the node's replicas are in sync, or a script
 // would go on to stop the next node. So [Tracker.Safety] counts them as out of sync until a poll
-// shows their streams again. Handovers and failbacks rely on that count too. A failover doesn't,
-// because it makes its own poll.
+// shows their streams again. The manager relies on that count too, before it moves actives off a
+// stopping node or back. A failover doesn't, because it makes its own poll.
 
 // interruption is the state of a node whose streams may have ended. The zero value means that there
 // was no interruption, or that all streams are back.

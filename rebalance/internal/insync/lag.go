@@ -13,12 +13,12 @@ import (
 // an active is lost, nothing shows how much its replicas have missed. So a replica only stays in
 // sync if there is proof that it kept up until the active's last sign of life.
 //
-// The proof works as follows. The manager, or the replica's agent, notes the active's seqno at a
-// certain time. Once the replica has reached that seqno, it is proved to have every change from
-// before that time. This file calls the noted seqnos a [snapshot], which has nothing to do with a
-// DCP snapshot.
+// To get that proof, the manager or the replica's agent notes the active's seqno from time to time.
+// For example, if the active was at seqno 100 at noon, a replica that has reached 100 has every
+// change made before noon. This file calls the noted seqnos a [snapshot], which has nothing to do
+// with a DCP snapshot.
 //
-// A replica has reached a seqno if it is complete up to that seqno in memory.
+// A replica has reached a seqno if it has all changes up to that seqno, at least in memory.
 // bucketworker/snapshots.go explains how that is determined while the replica is in the middle of a
 // DCP snapshot.
 
@@ -29,13 +29,13 @@ const (
 	// It is longer than the time between two NOOPs on a working link, so an idle link doesn't look
 	// as if it hung.
 	maxLag = 3 * time.Second
-	// maxProofAge decides whether a replica still counts as in sync once its active is lost. The
-	// replica must be proved to have every change that was made more than maxProofAge before the
-	// loss. The value is two poll intervals rather than one, because even a healthy replica may not
-	// yet have reached the seqno that the active had at its last poll.
+	// maxProofAge is how far behind a replica may be when its active is lost, and still count as in
+	// sync. The replica must be known to have every change, except those of the last maxProofAge
+	// before the loss. The value is two poll intervals rather than one, because even a healthy
+	// replica may not have reached the seqno from the active's last poll yet.
 	//
-	// The time of the loss is only known to within a second. Adding that second gives the guarantee
-	// that a failover loses at most the last 5 s of non-durable writes.
+	// The time of the loss is only known to within a second. So a failover loses at most 4 s + 1 s =
+	// 5 s of non-durable writes.
 	maxProofAge = 2 * WatchInterval
 	// snapshotSpacing is the minimum time between two polls whose results are both kept as a
 	// [snapshot]. It bounds the number of snapshots when polls follow each other closely.
@@ -66,9 +66,9 @@ func (t *Tracker) latest(name string) snapshot {
 	return snapshot{}
 }
 
-// takeSnapshots adds a snapshot for each node that admits clients. It keeps the node's earlier
-// snapshots that are at most [maxProofAge] old. Of the snapshots that are older than that, it only
-// keeps the newest.
+// takeSnapshots saves the polled seqnos of each node that is open to clients, so that replicas can
+// later be checked for lag against them. It also prunes the node's earlier [snapshot] values: it
+// keeps those from the last [maxProofAge], plus the newest one before that.
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {
@@ -85,8 +85,8 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
-// WasEmpty reports whether an active was still empty shortly before its last sign of life, that is,
-// at most [maxProofAge] earlier. All its documents then stem from its last few seconds.
+// WasEmpty reports whether an active was still empty at most [maxProofAge] before it last served
+// clients. If so, any documents that it had were written in its last few seconds.
 func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 	n := t.node(active)
 	return slices.ContainsFunc(n.snapshots, func(s snapshot) bool {
@@ -96,30 +96,30 @@ func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 
 // Admitted records that a restarted node has begun to serve clients, at the time given by now.
 func (t *Tracker) Admitted(name string, now time.Time) {
-	// Replicas are checked for lag against the seqnos in their active's snapshots. Clients have
-	// written nothing since the restart, so replace those snapshots with one that has no seqnos. No
-	// replica counts as lagging behind it.
+	// A replica lags if it is behind the seqnos that earlier polls saw on its active. Clients have
+	// written nothing since the restart, so start afresh with an empty set of seqnos, which no
+	// replica can be behind.
 	t.node(name).snapshots = []snapshot{{at: now}}
 	t.ForgetRefusal(name)
 }
 
-// LastHeard records when a node last sent something before it went down. The node may have served
-// clients until then, so its replicas must have kept up until then. Pass the zero time if the time
-// is unknown.
+// LastHeard records when a node last sent something before it went down. Pass the zero time if that
+// is unknown. The node may have accepted writes until then, so the replicas of its actives only
+// count as in sync if they kept up until that time.
 //
-// LastHeard does nothing if clients were never let in since the node last loaded the bucket,
-// because the node then took no writes.
+// LastHeard does nothing if the node hasn't been opened to clients since it last loaded the bucket,
+// because it then accepted no writes.
 func (t *Tracker) LastHeard(name string, at time.Time) {
 	if n := t.node(name); !t.wasNeverAdmitted(name) {
 		n.serving = later(n.serving, at)
 	}
 }
 
-// MayServe is for a node that doesn't answer the manager, but may still be running. If nothing
-// shows when that node last served clients, MayServe records that it may be serving them now.
+// MayServe records that a node may be serving clients right now, although it doesn't answer the
+// manager.
 //
-// It does nothing if such a time is already recorded, or if the previous manager saw the node go
-// down.
+// This is only a fallback for when nothing better is known. MayServe does nothing if the tracker
+// already knows when the node last served clients, or if the previous manager saw the node go down.
 func (t *Tracker) MayServe(name string, now time.Time) {
 	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
 		t.LastHeard(name, now)
@@ -134,8 +134,8 @@ func (t *Tracker) noteSignsOfLife(p *poll) {
 			t.node(name).serving = later(t.node(name).serving, p.At)
 		}
 		for producer := range answer.Heard {
-			// A restarted producer talks to its replicas before it serves clients, so hearing from
-			// it is no sign that it takes writes.
+			// Traffic from a producer normally shows that it may still be accepting writes. That doesn't
+			// hold just after a restart, when it talks to its replicas before it is opened to clients.
 			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits
 			if at := (link{producer, name}); t.heard[at].IsZero() || (producer != name && streamsFrom(answer, producer) && !restarted) {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
@@ -173,9 +173,12 @@ func silence(answer workercmd.Copies, producer string) time.Duration {
 // isLagging reports whether a replica may lack more than the last few seconds of its active's
 // changes.
 //
-// While the active's node admits clients, a streaming replica lags if its link has been silent for
-// longer than [maxLag], or if it hasn't reached a snapshot that is older than that. Once the active
-// is lost, the replica lags if its latest proof is more than [maxProofAge] older than the loss.
+// While the active's node is open to clients, a replica with a stream lags in two cases:
+//   - It has heard nothing from the active for longer than [maxLag].
+//   - It hasn't reached a seqno that the active had more than maxLag ago.
+//
+// Once the active is lost, the replica lags unless it is known to have had every change up to
+// [maxProofAge] before the loss.
 func (t *Tracker) isLagging(p *poll, c member) bool {
 	active, replica := p.copy(c.VB, c.active), p.copy(c.VB, c.Node)
 	if p.Answers[c.active].Admits {
@@ -193,9 +196,9 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
-		// Neither the replica nor its active has answered, so don't count the replica as lagging
-		// yet. When it answers again, it may bring proof that it kept up. If the active serves
-		// clients again before that, the check at the top of this function applies instead.
+		// Neither the replica nor its active has answered, so postpone the judgement. When the replica
+		// answers again, it may turn out to have kept up. If the active resumes serving clients first,
+		// the check at the top of this function applies instead.
 		return false
 	case lastState == mcbp.VBucketDead:
 		return false // a dead copy took no writes that the replica could have missed
@@ -205,17 +208,17 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 		// takeover transfers every change, so the copy lacks nothing.
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
-		// The active has restarted, but is still in sync, so it has lost nothing. The replica
-		// either has all the active's changes, or hasn't answered, so there is no sign that it
-		// lags.
+		// The active has restarted without losing anything, so the replica can be compared with it
+		// directly. There is no sign of lag: the replica either has all the active's changes, or hasn't
+		// answered.
 		return false
 	}
 	lost, judged := t.lostAt(p.At, c)
 	return !judged && lost.Sub(t.provedUntil(p, c)) > maxProofAge
 }
 
-// provedUntil returns the latest time up to which a replica is known to have every
-// change of its active.
+// provedUntil returns how up to date a replica is known to be: it has every change that its active
+// made before the returned time.
 func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	latest := snapshot{p.At, p.Answers[c.Node].Copies}
 	if latest.copies == nil {
@@ -239,19 +242,19 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when the active of the replica c stopped serving clients.
+// lostAt returns when a replica's active stopped serving clients.
 //
-// If this manager has never seen the active serve, it relies on when the agents of other nodes last
-// heard from the active. At least one of those must be a third node. The replica's own report isn't
-// enough, because its link may have hung while the active still served. Without a third node's
-// report, lostAt assumes that the active has served until now.
+// If this manager has never seen the active serve, lostAt uses the last time that another node's
+// agent heard from the active. The replica's own agent isn't enough for that, because its link may
+// have hung while the active kept serving. Unless a third node has reported too, lostAt assumes
+// that the active has served until now.
 //
-// The second result is true if the caller needn't check whether the replica kept up, because the
-// stored gaps already answer that question. That is so in two cases:
-//   - The previous manager saw the active go down while the replica was answering, and nobody has
-//     heard from the active since.
-//   - The active's engine has refused the command to admit clients, and has served none since. In
-//     addition, the replica's node must have answered the last poll, or been heard by other nodes.
+// The second result is true if the caller can skip checking whether the replica kept up, because
+// any lag would already have been recorded. There are two such cases:
+//   - The previous manager saw the active go down while the replica was still answering, and nobody
+//     has heard from the active since.
+//   - The active's engine refused the command to let clients in, and has served none since. The
+//     replica's node must also be alive: it answered the last poll, or other nodes heard from it.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false

@@ -15,19 +15,18 @@ import (
 
 // This file works out what a failover would lose, and keeps the history of possible losses.
 
-// Lacks returns what a failover of a vbucket may lose, or nil if it can lose nothing. The argument
-// survivors lists the members of the chain that would remain. The caller has to fill in the loss's
-// list of vbuckets.
+// Lacks returns what a failover of a vbucket may lose, or nil if it can lose nothing. The survivors
+// are the members of the chain that would remain. The caller has to fill in the result's list of
+// vbuckets.
 //
-// Nothing can be lost if two conditions hold:
+// Nothing can be lost if both of these hold:
 //   - At least one survivor is in sync.
-//   - The unreliable voters are not a majority. A voter is a copy that the active may count towards
-//     the majority for a durable write. It is unreliable if it isn't a survivor, or if it may have
-//     lost writes that it has confirmed.
+//   - No durable write can have reached a majority without reaching a survivor that still has it.
 //
-// The second condition is needed because any majority can acknowledge a durable write that no
-// reliable survivor has. The nodes that seem lost may merely be cut off, and may have acknowledged
-// such writes since the survivors were last known to be complete.
+// To check the second condition, Lacks takes the copies that the active may count towards a durable
+// write. Those that don't survive, or may have lost writes that they confirmed, must not form a
+// majority. Being in sync isn't enough, because the nodes that seem lost may merely be cut off.
+// They may have acknowledged durable writes since the survivors were last known to be up to date.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -53,10 +52,12 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	return loss
 }
 
-// otherVoters counts the copies that may have confirmed a vbucket's durable writes, but that a
-// failover can't rely on to still have them. It starts from all voters, and subtracts the survivors
-// that still have every write that they have confirmed. It also returns the voters that have left
-// the chain, as [Tracker.voters] does.
+// otherVoters counts the copies that may have confirmed a vbucket's durable writes, but that can't
+// be relied on after a failover. A copy can be relied on if it survives, and hasn't lost any write
+// that it confirmed.
+//
+// The second result is as for [Tracker.voters]: the copies that have left the chain, but may still
+// count towards durable writes.
 func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
 	count, departed = t.voters(vb, chain)
 	for _, node := range survivors {
@@ -67,15 +68,15 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 	return count, departed
 }
 
-// ReplicasSuffice reports whether a chain's replicas are the best copies left if its active is
-// lost. If so, the caller can ignore any copies outside the chain, because those can't supply a
-// change that the replicas lack. That is so in two cases:
-//   - The replicas lack nothing.
-//   - The replicas may lag, but the active has replicated to no copy outside the chain.
+// ReplicasSuffice reports whether copies outside a chain can be ignored if its active is lost,
+// because they can't have any change that the replicas lack.
 //
-// The second case has three conditions. No copy that has left the chain may still count towards
-// durable writes. The chain must have enough members for durable writes. And the active, together
-// with the replicas that may have lost confirmed writes, must not be a majority.
+// That is true if the replicas lack nothing. It is also true if they may lag, but no outside copy
+// can be ahead of them, which requires all of the following:
+//   - No copy that has left the chain still counts towards durable writes.
+//   - The chain has enough members for durable writes.
+//   - The active can't form a majority using only replicas that may have lost writes they
+//     confirmed.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
 	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
@@ -85,9 +86,9 @@ func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 // WithoutNodes returns the losses that are possible if the given nodes are failed over. It leaves
 // out the vbuckets that would have no copy left, which the caller has to report as lost.
 //
-// One of a vbucket's remaining copies may be on a node that is down. If that copy may have
-// confirmed durable writes, WithoutNodes doesn't report that the other remaining copies lack
-// changes, because the unreachable copy may have them all.
+// A remaining copy on a node that is down gets the benefit of the doubt. If it may have confirmed
+// durable writes, it may have every change, so WithoutNodes doesn't report what the vbucket's other
+// remaining copies lack.
 func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -147,16 +148,17 @@ func (t *Tracker) Decided(
 	t.noteUnwatchedBuild(vb, before, after, answers[active.Node].Copies[vb].HighSeqno)
 	if !t.inSync(active) {
 		t.closeGap(active)
-		// An excluded replica may have confirmed writes that the new active lacks, so it counts as
-		// a voter again.
+		// The new active wasn't in sync, so a replica that was dropped from the topology earlier may
+		// have confirmed writes that the new active lacks. Count such replicas towards durable writes
+		// again.
 		t.Reinstate(vb, [][]string{after})
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	// If the chain changes, mark each replica that is behind the new active as not in sync, until
-	// it has caught up. This is for the case that a manager of an older release takes over. Such a
-	// manager doesn't know that copies which have left the chain may have confirmed writes that
-	// this replica lacks, but it does understand a gap.
+	// If the chain changes, mark each replica that is behind the new active as out of sync, until it
+	// has caught up. Copies that have left the chain may have confirmed writes that such a replica
+	// lacks. This release tracks those copies, but a manager of an older release may take over, and
+	// it only understands the out-of-sync mark.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -194,18 +196,17 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		// The inherited writes are only aborted at the moment when the active's topology loses its
-		// majority. This topology has no majority to lose. Nor can a client's durable write be
-		// pending under it, so the engine has no reason to abort anything.
+		// The engine only aborts the writes left over from the previous active at the moment when its
+		// topology loses the majority. This topology has no majority to begin with. No client's durable
+		// write can be pending under it either, so the engine has no reason to abort anything.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records the durable writes that a promoted or restarted active may have received, but not
-// seen committed: see [inheritance]. The argument predecessor is the node that was active before,
-// and answer is the poll answer of the new active's node. inherit does nothing if the copy already
-// serves clients as the active.
+// inherit records that a promoted or restarted active may hold durable writes that it has yet to
+// commit: see [inheritance]. It takes the node that was active before, and the new active's reply
+// to the latest poll. It does nothing if the copy already serves clients as the active.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
 	if (answer.Admits && active.State == mcbp.VBucketActive) || active.LastDurable() == 0 {
@@ -239,13 +240,14 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 }
 
 // hasConfirmed reports whether a replica has confirmed all durable writes up to the given seqno,
-// which is at most its active's prepared seqno.
+// which must not exceed its active's prepared seqno. Either of these proves it:
+//   - The replica's prepared seqno has reached the given seqno.
+//   - The replica has complete snapshots on disk up to the given seqno, so it has confirmed every
+//     durable write in them.
 //
-// It isn't enough to compare the prepared seqnos of the two copies. An engine raises a copy's
-// prepared seqno to the end of a backfill, so the active's prepared seqno needn't belong to a
-// durable write. The replica's prepared seqno would then only catch up with the next durable write.
-// So a replica also passes if it has complete snapshots on disk up to the given seqno, because it
-// has then confirmed every durable write in those snapshots.
+// The first test alone isn't enough. After a backfill, an engine raises a copy's prepared seqno to
+// the end of that backfill, even if there is no durable write there. If that happened on the
+// active, the replica's prepared seqno stays lower until the next durable write.
 func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
 	return replica.HighPrepared >= seqno || (replica.Complete >= seqno && replica.Persisted >= replica.Complete)
 }
@@ -260,12 +262,13 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	return doc.Target[vb].Active()
 }
 
-// TakenOver returns the losses that are possible if one of the failed-over nodes is a
-// [SoleSuccessor]. A move makes the successor active before it updates the map. So the successor
-// may already have acknowledged writes that no copy in the stored chain has.
+// TakenOver returns the losses that are possible because a rebalance was moving actives without
+// replicas to one of the failed-over nodes: see [SoleSuccessor]. A move switches the active before
+// it updates the map. So that node may already have acknowledged writes that no copy in the stored
+// chain has.
 //
 // Nothing is lost if the old active survives and still serves clients, because the takeover can't
-// have happened then. The function serves reports whether a copy serves clients.
+// have happened then. The callback reports whether a copy serves clients.
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -278,10 +281,9 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 	return losses
 }
 
-// AddLoss adds vb to an entry in a list of losses. The argument named like describes the loss.
-// AddLoss uses the entry that matches this description in every field except the vbuckets, and
-// appends such an entry if there is none. The entry's vbuckets stay sorted. The entry must not list
-// vb already.
+// AddLoss adds a vbucket to a list of losses, in which vbuckets with the same kind of loss share an
+// entry. It finds the entry that equals the given loss in every field but VBuckets, or appends one,
+// and inserts the vbucket there in sorted order. That entry must not list the vbucket already.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
@@ -297,17 +299,19 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 	return losses
 }
 
-// The history has at most maxLosses entries, and an entry expires after lossRetention. The losses
-// of vbuckets that were recreated empty are an exception: they never expire, and are the last to be
-// dropped from a full history. The reason is that the backups of such vbuckets are only kept until
-// the loss leaves the history, normally because an operator has acknowledged it.
+// The history of losses has at most maxLosses entries, and an entry expires after lossRetention.
+//
+// Entries for vbuckets that were recreated empty never expire, and are the last to be dropped from
+// a full history. This protects the backups of those vbuckets, which are only kept while the entry
+// exists. Normally the entry stays until an operator acknowledges it.
 const (
 	maxLosses     = 16
 	lossRetention = 7 * 24 * time.Hour
 )
 
-// Lose adds a vbucket's possible loss to the history. It removes the vbucket from the earlier
-// entries that the new loss covers, because the new loss reaches at least as far back in time.
+// Lose adds a vbucket's possible loss to the history of losses. If the new loss reaches at least as
+// far back in time as an earlier entry, it supersedes that entry, and the vbucket is removed from
+// it.
 func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	for i, before := range t.losses {
 		if !loss.Since.After(before.Since) && (loss.Emptied || !before.Emptied) {
@@ -353,13 +357,13 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	}
 }
 
-// Distrust must be called after a disaster in which the cluster has lost a majority of the machines
-// that held the manager's store. The surviving copy of the store may be out of date, so Distrust
-// discards the facts that may have changed. Afterwards no replica counts as in sync, or as being
-// out of its active's topology.
+// Distrust must be called after a disaster that destroyed a majority of the machines that held the
+// manager's store. The surviving copy of the store may be out of date, so Distrust assumes the
+// worst: no replica is in sync, and any replica may count towards durable writes.
 //
 // It also records a possible loss for every vbucket. Even a surviving active may lack changes,
-// because the lost nodes may have failed it over without its knowledge, and carried on.
+// because the lost machines may have failed it over without its knowledge, and kept accepting
+// writes.
 func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	fresh := New()
 	fresh.losses = t.losses
@@ -376,9 +380,10 @@ func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	}
 }
 
-// reportableLosses returns the entries of the history that haven't expired. It leaves out a vbucket
-// that is recorded as recreated empty, but has no active yet: [Tracker.Recreating] records that
-// loss before it happens.
+// reportableLosses returns the recorded losses that haven't expired.
+//
+// [Tracker.Recreating] records in advance that a vbucket is recreated empty. Until that vbucket has
+// an active again, the recreation hasn't happened, so the result leaves it out.
 func (t *Tracker) reportableLosses(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
 	losses := cloneLosses(t.losses)
 	for i, loss := range losses {

@@ -26,21 +26,21 @@ import (
 // purge is what the tracker knows about the purged tombstones of a vbucket. The zero value means
 // that it knows nothing.
 type purge struct {
-	// seqno is the highest purge seqno that has been recorded for a source of the vbucket's copies.
+	// seqno is the highest recorded purge seqno of any active from which one of the vbucket's copies
+	// was built or has caught up.
 	seqno uint64
-	// The field known means that the field seqno is reliable: none of the vbucket's copies was
-	// built from a copy with a higher purge seqno. If it is false, the real purge seqno may be
-	// higher.
+	// known is true if no copy of the vbucket was built from a copy whose purge seqno was higher than
+	// the one recorded here. If it is false, the recorded seqno is only a lower bound.
 	known bool
 }
 
 // ResumesFrom returns the lowest seqno from which a copy can resume its stream without missing a
 // deletion. That is the vbucket's purge seqno, because tombstones up to that seqno may be gone.
 //
-// If the purge seqno is unknown, the result depends on the copy. For a copy outside the chain it is
-// [math.MaxUint64], so that the copy can't resume at all. A member of the chain may still resume
-// from the highest purge seqno that was recorded, because a move waits until the members have
-// caught up.
+// If only a lower bound for the purge seqno is known, there are two cases:
+//   - A copy outside the chain can't resume at all, so the result is [math.MaxUint64].
+//   - A member of the chain may resume from that lower bound, because a move waits until the
+//     members have caught up.
 func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
 	if p := t.purges[key.VB]; p.known || chain.Contains(key.Node) {
 		return p.seqno
@@ -69,19 +69,20 @@ func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	return sources
 }
 
-// Builds reports whether a move between the given chains adds a copy, or brings a lagging one up to
-// date. Such a copy lacks the tombstones that the old active has already purged, so the caller has
-// to record the old active's purge seqno with [Tracker.Purged].
+// Builds reports whether a move between the given chains has to fill a copy: one that is new, or
+// one that is out of sync. Such a copy never receives the tombstones that the old active has
+// already purged. So the caller must then record the old active's purge seqno with
+// [Tracker.Purged].
 //
-// If the result is false, all copies of the new chain are in sync already. They have received every
-// tombstone since a purge seqno was last recorded for them.
+// Otherwise there is nothing to record. All copies of the new chain are in sync, and have received
+// every tombstone since a purge seqno was last recorded for them.
 func (t *Tracker) Builds(vb uint16, before, after vbmap.Chain) bool {
 	return !all(after.Members(), func(node string) bool { return before.Contains(node) && t.inSync(Key{vb, node}) })
 }
 
-// Purged records, for the given vbuckets, the purge seqno of the active from which a copy was built
-// or has caught up. If the caller couldn't read that seqno for a vbucket, it leaves the vbucket out
-// of the map seqnos. The vbucket's purge seqno then becomes unknown.
+// Purged records that copies of the given vbuckets were built, or have caught up, from actives with
+// the given purge seqnos. If the caller couldn't read a vbucket's purge seqno, it omits that entry,
+// and the tracker marks the vbucket's purge seqno as unknown.
 func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	for _, vb := range vbs {
 		was := t.purges[vb]
@@ -100,13 +101,13 @@ func (t *Tracker) setPurge(vb uint16, p purge) {
 	t.purges[vb] = p
 }
 
-// noteUnwatchedBuild marks a vbucket's purge seqno as unknown if the new chain relies on a copy
-// that may lack more tombstones than the tracker has recorded. The tracker only records a purge
-// seqno when a copy is complete. So it has none for a copy that was still catching up, or that an
-// interrupted move has built.
+// noteUnwatchedBuild marks a vbucket's purge seqno as unknown if its new chain relies on a copy
+// whose build the tracker didn't see finish. Such a copy was still catching up, or was built by an
+// interrupted move. The tracker only records the source's purge seqno when a build finishes, so it
+// doesn't know which tombstones that copy lacks.
 //
-// The argument high is the high seqno of the new active. If that copy is not in sync, it may have
-// lost the end of the vbucket's history, so the purge seqno is capped at high.
+// The last argument is the new active's high seqno. If the new active is out of sync, it may have
+// lost the end of the vbucket's history, so the purge seqno is capped at that value.
 func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high uint64) {
 	p := t.purges[vb]
 	if !t.inSync(Key{vb, after.Active()}) {

@@ -24,12 +24,12 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Noted is the time of the last poll whose results were stored.
 	Noted time.Time `json:"noted"`
-	// Epoch and VotersEpoch are both written with the value of [facts].epoch, but only VotersEpoch
-	// is read back. Epoch is for releases before 0.6, which know no other key for it.
+	// Epoch and VotersEpoch are both written with the value of [facts].epoch. Releases before 0.6
+	// only know Epoch, and this release only reads VotersEpoch.
 	//
-	// The duplicate reveals whether such a release has rewritten the record, and so has dropped
-	// Departed. It drops VotersEpoch too, so the epoch is then read as 0. That makes
-	// [Tracker.CheckEpoch] assume that copies may have left their chains unrecorded.
+	// The duplication reveals whether such an old release has rewritten the record. It drops the keys
+	// that it doesn't know, including Departed and VotersEpoch. The epoch then reads as 0, so
+	// [Tracker.CheckEpoch] assumes that copies may have left their chains without being recorded.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 

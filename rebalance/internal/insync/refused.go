@@ -15,15 +15,16 @@ import (
 // actives miss nothing, however long the incarnation runs, and ending the incarnation loses
 // nothing.
 
-// AdmissionRefused records that a node's engine has refused the command to let clients into the
-// bucket. The engine will keep refusing until it loads the bucket again. AdmissionRefused undoes
-// [Tracker.Admitting].
+// AdmissionRefused records that the manager told a node's engine to let clients into the bucket,
+// and that the engine refused. It will keep refusing until it loads the bucket again. So the node
+// can't have served clients, and the earlier call of [Tracker.Admitting] is undone.
 func (t *Tracker) AdmissionRefused(name string) {
 	id := t.incarnations[name].ID
 	t.incarnations[name], t.dirty = incarnation{ID: id, Refused: id}, true
 }
 
-// HasRefused reports whether a node's last known incarnation has refused admission.
+// HasRefused reports whether a node's engine has refused the command to let clients in, and isn't
+// known to have loaded the bucket again since.
 func (t *Tracker) HasRefused(name string) bool {
 	last := t.incarnations[name]
 	return last.Refused != "" && last.Refused == last.ID
@@ -72,8 +73,8 @@ func (t *Tracker) ForgetRefusal(name string) {
 	}
 }
 
-// isShutSinceRefusal reports whether a node has provably admitted no clients since it refused
-// admission.
+// isShutSinceRefusal reports whether a node's engine has refused the command to let clients in, and
+// is certain not to have let any in since, even after a restart.
 func (t *Tracker) isShutSinceRefusal(name string) bool {
 	return t.incarnations[name].Refused != "" && t.wasNeverAdmitted(name)
 }

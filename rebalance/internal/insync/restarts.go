@@ -26,9 +26,9 @@ type incarnation struct {
 	// engine has therefore accepted no writes, apart from the deletes and touches that it serves
 	// even while traffic is disabled.
 	Admitted bool `json:"admitted,omitempty"`
-	// Emptied means that a flush of the bucket has emptied the node's copies while the node refused
-	// clients. Empty copies that take no writes have nothing to lose in a restart. So the next poll
-	// ignores any restart of the node, and then clears this field.
+	// Emptied means that the bucket was flushed while the node was closed to clients. The node's
+	// copies are empty and take no writes, so a restart can't lose anything. The next poll therefore
+	// doesn't check the node for a restart, and clears this field.
 	Emptied bool `json:"emptied,omitempty"`
 	// Refused is the ID of the node's last incarnation that has refused the command to let clients
 	// in: see refused.go. The value is carried over to later incarnations, until one of them lets
@@ -59,16 +59,16 @@ type branchSummary struct {
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
-	// Started is the value of the field Written at the engine's last start, just after it had
-	// loaded its files. If Written has that value again at the next start, those same files may
-	// have been put back, for example from a disk snapshot: see unchanged.go.
+	// Started is the value that Written had right after the engine last loaded its files. If the
+	// engine starts with the same value again, it may have been given those same files, for example
+	// from a disk snapshot: see unchanged.go.
 	Started uint64 `json:"started,omitempty"`
 	// Sample is the newest branch of one of the node's copies. A restarted node is asked whether it
 	// still has that branch: see [Tracker.Suspects].
 	Sample Branch `json:"sample,omitzero"`
-	// Branched is the change in the field Branches since the engine's last start. It is only ever
-	// compared with 0. Any other value means that the actives' newest failover log entries are no
-	// longer those in the files that the engine started from.
+	// Branched is non-zero if the actives' newest failover log entries differ from those in the files
+	// that the engine started from. It is the amount by which Branches has changed since that start,
+	// but only zero or non-zero matters.
 	Branched uint64 `json:"branched,omitempty"`
 	// Addr is the node's address. A restart at another address never counts as clean: the files may
 	// have been copied to a new machine, and the old engine may have kept taking writes after that.
@@ -110,8 +110,9 @@ func (s branchSummary) hasSwappedSince(was branchSummary) bool {
 	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
 
-// next returns the summary of a later poll answer from the same node. Unlike [traceOf], it carries
-// over what s knows about the engine's start, so the engine must not have restarted in between.
+// next summarises a later poll of the same node. Unlike [traceOf], it also maintains the fields
+// Started and Branched, which are relative to the engine's last start. They are only valid if the
+// engine hasn't restarted in between.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
 	now.Started = s.Started
@@ -120,8 +121,9 @@ func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	return now
 }
 
-// asLoaded returns the answer of a node without the changes that its actives have made before
-// admitting clients.
+// asLoaded returns a restarted node's reply to a poll, with each active's high seqno set back to
+// the value that it had on disk at startup. This hides the changes that an engine makes even before
+// it lets clients in, such as expirations.
 func asLoaded(answer workercmd.Copies) workercmd.Copies {
 	if len(answer.Loaded) > 0 {
 		answer.Copies = maps.Clone(answer.Copies)
@@ -165,20 +167,21 @@ const (
 	// whether its stop was clean. A crash is recognised by the new entry that it adds to the
 	// failover log of each active, and this node has no active.
 	unproved
-	// killed means that the restart is treated as a crash. Either no other value applies, so the
-	// stop may not have been clean, or the engine was given older files.
+	// killed means that the restart is treated as a crash. This is the default if nothing shows that
+	// the stop was harmless. It also applies if the engine came back with older files.
 	killed
-	// stillRefusing is for an engine that gives its incarnations no ID, so that a restart can't be
-	// detected, and that has refused clients since the last poll. It may have been killed again in
-	// that time. But its actives have acknowledged no writes meanwhile, so only the replicas on
-	// that node may have lost changes.
+	// stillRefusing means that the engine has been closed to clients since the last poll, and may
+	// have been killed again meanwhile. There is no way to tell, because this engine reports no
+	// [incarnation] ID. Its actives have acknowledged no writes in that time, so only its replicas
+	// may have lost changes.
 	stillRefusing
 )
 
-// isSameIncarnation reports whether an answer comes from the node's last known incarnation, which
-// has been checked for a crash already. If either incarnation has no ID, the only evidence is
-// whether the node admits clients. If the node admits clients, some manager must have checked the
-// incarnation before admitting it.
+// isSameIncarnation reports whether a node's reply shows that its engine hasn't loaded the bucket
+// again since it was last checked for a crash.
+//
+// Normally it compares the [incarnation] IDs. If either ID is missing, it reports whether the node
+// is open to clients, because a manager only lets clients in after that check.
 func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
@@ -240,9 +243,9 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 // clients before it, and the stop isn't proved to have been clean.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
-// setTrace records the latest summary of a node's copies. Seqnos grow all the time, so not every
-// change is worth a write to the store. setTrace only marks the tracker as dirty if the next
-// manager would misjudge a restart of the node by the previous summary.
+// setTrace records the latest summary of a node's copies, which is used to tell a clean restart
+// from a crash. Seqnos grow all the time, so not every new summary is worth a write to the store.
+// setTrace only requests one if the stored summary would make the next manager misjudge a restart.
 func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
@@ -277,10 +280,12 @@ func (t *Tracker) Emptied(name string) {
 	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
 }
 
-// successorForgot reports whether a crash of a vbucket's [SoleSuccessor] may have lost acknowledged
-// writes. A move may have made that node active before it updated the map. The chain in the map
-// then has no copy of the writes that the node acknowledged, so the caller sets [Gap].Forgot for
-// all the chain's copies.
+// successorForgot reports whether acknowledged writes may have been lost in a crash of the node to
+// which a rebalance is moving an active without replicas: see [SoleSuccessor].
+//
+// The move may have made that node active before it updated the map. No copy in the map's chain has
+// the writes that the node acknowledged after that, so the caller sets [Gap].Forgot for all of
+// them.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
@@ -293,8 +298,8 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
 		// The node hasn't served clients since its previous start, and the janitor may have set its
-		// actives to dead in that time. That would shrink the sum of the actives' seqnos without
-		// any loss, so only compare the sum over all copies.
+		// actives to dead meanwhile. The sum of the actives' seqnos would then shrink although nothing
+		// was lost. So only compare the sum over all copies, whatever their state.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -307,12 +312,12 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	return false
 }
 
-// Suspects returns the restarted nodes whose data files may have been replaced with older ones. It
-// returns them in two groups, which may overlap. The caller has to query each group, and put the
-// results into [Poll].Newest:
-//   - Ask each node in the first result for the time of the newest change in its files.
-//   - The second result maps nodes to failover log entries. Ask each node whether it still has that
-//     entry. If it doesn't, its time in Newest must be zero.
+// Suspects returns the restarted nodes whose data files may have been replaced with older ones. The
+// caller must question these nodes, and put the results into [Poll].Newest. A node may appear in
+// both results:
+//   - The first lists the nodes to ask for the time of the newest change in their files.
+//   - The second gives, by node, a failover log entry that the node used to have. Ask whether it
+//     still has that entry. If it doesn't, set the node's time in Newest to zero.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -323,10 +328,10 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
-		// A node that lacks a failover log entry that it used to have must have other files now.
-		// The exception is an engine that had refused to let clients in, because it couldn't write
-		// to its disk. Its newest entry never reached the files, so that entry is missing after a
-		// restart even if the files are the same.
+		// If the node has lost a failover log entry that it used to have, its files must have been
+		// replaced. But skip an engine that had refused to let clients in because it couldn't write to
+		// its disk. Its newest entry never reached the disk, so a restart loses that entry even with
+		// the same files.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -338,14 +343,13 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 // lack changes that were made up to this long before the newest change in the files.
 const diskLag = 10 * time.Second
 
-// backdate keeps the tracker from assuming that a restarted node has changes that are newer than
-// its files. The argument newest is the time of the newest change in those files. The files can
-// only be trusted to be complete up to [diskLag] before that time. If the node's time in
-// [facts].savedUntil is later, backdate moves it back to that point.
+// backdate corrects [facts].savedUntil, the time up to which a node has all changes on disk, in
+// case the node has restarted with older files. It takes the time of the newest change in those
+// files. They are only trusted to be complete up to [diskLag] before that, so savedUntil is moved
+// back to that point if it is later.
 //
-// After a restart, engine 8.0 may report its start time instead of the time of the newest change.
-// So if the seqnos show that the files are outdated, but newest is recent, the age of the files
-// counts as unknown.
+// Engine 8.0 may report its start time instead of the time of the newest change. So a recent time
+// is treated as unknown if the seqnos show that the files are old.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
 	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
@@ -357,10 +361,9 @@ func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copie
 	}
 }
 
-// inSyncUntil returns a time such that the node has every change on disk that was acknowledged
-// before it, so that a crash can only lose later changes. The time is tracked per node, and holds
-// for all of the node's copies that are in sync. When one of those copies falls out of sync, the
-// time becomes its [Gap].Since.
+// inSyncUntil returns the time up to which a node has all acknowledged changes on disk, so that a
+// crash can only lose later ones. There is one time per node, which covers all its copies that are
+// in sync. When one of them falls out of sync, this time becomes its [Gap].Since.
 func (t *Tracker) inSyncUntil(name string) time.Time {
 	if until, known := t.savedUntil[name]; known {
 		return until
@@ -391,23 +394,25 @@ type disk struct {
 	// unsaved has, by vbucket, the seqno that the node must persist to have all changes up to this
 	// poll on disk. Later polls check for these seqnos: see [persistGoal].
 	unsaved map[uint16]uint64
-	// late means that this poll doesn't prove that the node has any more changes on disk, so its
-	// time in [facts].savedUntil must not advance. Either the node hasn't persisted the seqnos of
-	// its [persistGoal] yet, or it has a replica whose active serves no clients, and which may
-	// therefore have missed changes.
+	// late means that the time up to which the node has all changes on disk ([facts].savedUntil) must
+	// not advance at this poll. There are two causes:
+	//   - The node hasn't yet persisted the seqnos noted at an earlier poll: see [persistGoal].
+	//   - One of its replicas may have missed changes, because that replica's active serves no
+	//     clients.
 	late bool
-	// reopens is for the copies that have caught up at this poll, but only in memory. A crash would
-	// make them lack changes again. For each such copy, it has the time since which changes were
-	// missing, from [Gap].Since.
+	// reopens has an entry for each copy that has just caught up, but only in memory, so that a crash
+	// would set it back again. The entry is the time from which the copy was missing changes, its
+	// former [Gap].Since.
 	reopens []time.Time
 }
 
-// noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
+// noteUnsaved checks whether an in-sync copy would lose changes in a crash, because they aren't on
+// disk yet. If so, it records that in the node's entry in the given map.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	vbCopy := p.copy(c.VB, c.Node)
-	// The persisted seqno may be in the middle of a DCP snapshot, in which case the copy on disk is
-	// only complete up to the start of that snapshot. This is ignored, so the time from which a
-	// crash may have lost changes can be up to one snapshot too late.
+	// If the persisted seqno is in the middle of a DCP snapshot, the copy on disk is only complete up
+	// to the start of that snapshot. We ignore that, so we may underestimate what a crash loses by up
+	// to one snapshot.
 	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
@@ -431,12 +436,12 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	}
 }
 
-// advanceSavedUntil updates the time up to which each node has all acknowledged changes on disk, in
-// [facts].savedUntil. It skips the nodes that don't serve clients.
+// advanceSavedUntil updates [facts].savedUntil, the time up to which each node has all acknowledged
+// changes on disk. It skips the nodes that don't serve clients.
 //
-// The time advances if the node has everything on disk, or has persisted the seqnos of its
-// [persistGoal]. It moves back if a copy that had been lacking older changes has just caught up,
-// but only in memory, because a crash would lose those changes again.
+// The time advances if the node has everything on disk, or has persisted the seqnos that were noted
+// at an earlier poll (its [persistGoal]). It moves back if a lagging copy has just caught up in
+// memory only, because a crash would lose the older changes that it has just received.
 func (t *Tracker) advanceSavedUntil(p *poll, disks disks) {
 	for name, answer := range p.Answers {
 		if !answer.Admits {

@@ -1,19 +1,18 @@
 package insync
 
-// AfterRestore must be called if the tracker was loaded from an older copy of the store, such as a
-// restored backup. It drops the facts that may have become false since that copy was made:
-//   - The purge seqnos become unknown, because new copies may have been built since.
-//   - No node counts as having been down. It may have come back and served clients since, so its
-//     replicas may have fallen behind.
-//   - A restarted node that wasn't serving clients yet is assumed to have served them since. The ID
-//     of its [incarnation] is forgotten too. So if the node is in fact still waiting, the next poll
-//     treats it as newly restarted, and again records the seqnos that its actives had in their
-//     files.
+// AfterRestore must be called if the tracker was loaded from an outdated store, such as a restored
+// backup. It discards what may have become false since the backup was made:
+//   - Purge seqnos become unknown, because new copies may have been built.
+//   - Nodes that were down no longer count as down. They may have come back and served clients, so
+//     the replicas of their actives may have fallen behind.
+//   - Restarted nodes that were still closed to clients are assumed to have served them. Their
+//     [incarnation] IDs are forgotten too. If such a node is in fact still closed, the next poll
+//     sees a fresh restart, and again records the seqnos that its actives had on disk.
 //
-// The other facts are checked again anyway, as after any time without a manager. A replica needs
-// fresh proof that it has kept up, and an unknown incarnation counts as a crash unless its files
-// prove a clean stop. If an operator adopts the bucket, it gets a new epoch. [Tracker.CheckEpoch]
-// then assumes that every replica is in its active's topology again.
+// Everything else is verified again anyway, as after any period without a manager. Replicas need
+// fresh proof that they have kept up, and an unknown incarnation counts as a crash unless its files
+// prove a clean stop. If an operator adopts the bucket, it gets a new epoch, which makes
+// [Tracker.CheckEpoch] assume that every replica may count towards durable writes.
 func (t *Tracker) AfterRestore() {
 	t.DoubtPurges()
 	for name := range t.silent {

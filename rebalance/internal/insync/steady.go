@@ -8,11 +8,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Every poll of an idle bucket has the same result, and it would be a waste to judge all its copies
-// each time. So the tracker remembers a poll in which it has found nothing to do, provided that the
-// passing of time can't change that verdict. While later polls have the same result, it doesn't
-// judge the copies again. Each poll still counts as fresh evidence: only the loop over the vbuckets
-// is skipped.
+// Every poll of an idle bucket has the same result, so checking all its copies each time would be a
+// waste. The tracker therefore remembers a poll in which it found nothing to do, unless the mere
+// passing of time could change that. While later polls have the same result, it skips the loop over
+// the vbuckets. Those polls still count as fresh evidence that the replicas keep up.
 
 // Repeats reports whether a poll is known to have the same map and answers as an earlier one, which
 // may be nil.
@@ -20,17 +19,17 @@ func (p *Poll) Repeats(earlier *Poll) bool {
 	return earlier != nil && maps.EqualFunc(p.Answers, earlier.Answers, workercmd.Copies.Repeats) && p.Map.Equal(earlier.Map)
 }
 
-// Keep returns a copy of p for use with [Poll.Repeats]. Later changes to the map or to the set of
-// answers don't affect the copy.
+// Keep returns a copy of p to compare later polls with, using [Poll.Repeats]. The copy isn't
+// affected by later changes to p.Map, or by adding and removing entries in p.Answers.
 func (p *Poll) Keep() *Poll { return &Poll{Map: p.Map.Clone(), Answers: maps.Clone(p.Answers)} }
 
-// timeIndependent reports whether the passing of time alone can't change what the tracker concludes
-// from the answers in p. That requires three things:
-//   - Each node that has answered serves clients, and has given the same answer in all the recent
-//     polls that are kept as a [snapshot].
-//   - For each node, the oldest of those polls is older than [maxLag], so a lagging replica would
-//     have been noticed by now.
-//   - The tracker isn't waiting for anything. All copies are in sync, none is being removed from a
+// timeIndependent reports whether the tracker would draw the same conclusions if the same poll
+// result arrived again later. That requires three things:
+//   - Each node that answered serves clients, and gave the same answer in all the recent polls that
+//     the tracker has kept.
+//   - Those polls reach back further than [maxLag], so a lagging replica would have been noticed by
+//     now.
+//   - The tracker isn't waiting for anything: all copies are in sync, none is being removed from a
 //     topology, and no new active has uncommitted durable writes from its predecessor.
 func (t *Tracker) timeIndependent(p *poll) bool {
 	for name, answer := range p.Answers {
@@ -43,15 +42,15 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 	return !t.Unsettled() && len(t.proofs) == 0
 }
 
-// isSteady reports whether the tracker can skip checking each copy in the poll p, because the check
-// would find nothing to do. That is so if p repeats an earlier poll that changed nothing, and the
-// time that has passed makes no difference. The argument last is that earlier poll, as returned by
-// [Tracker.keepIf], or nil.
+// isSteady reports whether the tracker can skip checking each copy in a poll, because it would find
+// nothing to do. That is the case if the poll repeats an earlier one that required no action, and
+// the time that has passed makes no difference. The second argument is that earlier poll, from
+// [Tracker.keepIf], and may be nil.
 func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns a copy of p for later calls of [Tracker.isSteady], so that polls with the same
-// answers can skip the check of each vbucket. It returns nil if they must not skip it. The argument
-// uneventful says whether that check found nothing to do for p itself.
+// keepIf returns a copy of a poll if later polls with the same result may skip the check of each
+// vbucket, and nil otherwise. The caller passes true if that check found nothing to do for this
+// poll, and saves the result for [Tracker.isSteady].
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()

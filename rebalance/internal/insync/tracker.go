@@ -33,23 +33,23 @@ type facts struct {
 	// tracking means that clients may have written to the bucket. Until then there is nothing to
 	// lose, so polls open no gaps, not even for a missing copy. Once it is set, it stays set.
 	tracking bool
-	// epoch is the bucket's highest epoch for which these facts are known to be complete. A manager
-	// gives the bucket a new epoch before it changes chains or topologies. So if the bucket's
-	// document has a higher epoch, a manager that doesn't maintain these facts may have made such
-	// changes: see [Tracker.CheckEpoch].
+	// epoch is the bucket's latest epoch for which these facts are known to be complete. Every
+	// manager raises the bucket's epoch before it changes chains or topologies. So a higher epoch in
+	// the bucket's document means that an older release, which doesn't maintain these facts, may have
+	// made such changes: see [Tracker.CheckEpoch].
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
 	// whenever the facts change, and otherwise after [storeInterval].
 	noted time.Time
 
-	// gaps has an entry for each copy that is not known to be in sync. A member of a chain is in
-	// sync if and only if it has no entry. For a copy outside its chain, a missing entry means
-	// nothing, and [Tracker.Observe] drops the entries of such copies.
+	// gaps describes what each out-of-sync copy may lack. A copy in a chain is in sync if and only if
+	// it has no entry. Copies outside their chains aren't tracked: [Tracker.Observe] drops their
+	// entries, so they must not be taken for in sync.
 	gaps map[Key]Gap
-	// unadmitted has an entry for each copy that came back from a restart as an active, and hasn't
-	// been compared with the vbucket's other copies since. The value is the seqno that the copy had
-	// in its file. The comparison needs that seqno, because a restarted engine makes changes of its
-	// own even before it lets clients in: see unadmitted.go.
+	// unadmitted lists the restarted actives that a repair has yet to compare with their vbuckets'
+	// other copies. The value is the seqno that the active had on disk at startup. The comparison
+	// can't use the current seqno, because a restarted engine makes changes of its own even before it
+	// lets clients in: see unadmitted.go.
 	//
 	// Invariant: the node of each entry also has an entry in the field incarnations.
 	unadmitted map[Key]uint64
@@ -66,8 +66,9 @@ type facts struct {
 	// active, or serves clients again after a restart. It is removed once a majority has confirmed
 	// those writes, or a move has completed.
 	inherited map[uint16]inheritance
-	// purges says, by vbucket, up to which seqno the copies may lack purged tombstones. An old copy
-	// must not resume from a lower seqno: see purges.go.
+	// purges holds each vbucket's purge seqno. The vbucket's copies may lack tombstones up to that
+	// seqno, so a returning copy that resumed its stream from a lower one could miss deletions: see
+	// purges.go.
 	purges map[uint16]purge
 	// losses is the history of possible losses, oldest first. Each entry stands for acknowledged
 	// changes that may be missing from all copies of some vbuckets. It is reported until an
@@ -77,8 +78,9 @@ type facts struct {
 	// incarnations has each node's last known incarnation. An answer with another ID reveals a
 	// restart.
 	incarnations map[string]incarnation
-	// traces has a summary of each node's copies, as they were at the node's last answer. After a
-	// restart, it shows whether the stop was clean.
+	// traces summarises each node's seqnos and failover logs, as of its last reply to a poll.
+	// Comparing the summaries from before and after a restart shows whether the engine stopped
+	// cleanly.
 	traces map[string]branchSummary
 	// savedUntil has a time for each node. Every change that was acknowledged before that time is
 	// on disk in those of the node's copies that are in sync, so a crash can only lose later
@@ -100,17 +102,18 @@ type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals has, for each replica that is not in sync, the seqno that it must reach by the next
-	// poll to count as caught up. Each poll sets that seqno to the active's high seqno, provided
-	// that the active serves clients.
+	// goals holds, for each out-of-sync replica, the seqno that it must reach to count as caught up.
+	// This is its active's high seqno at the previous poll. It is only set while the active serves
+	// clients.
 	goals map[Key]uint64
-	// proofs has the unfinished proofs that copies are out of a vbucket's topology. It is always
-	// safe to discard one, because the copies then simply remain voters.
+	// proofs holds, by vbucket, the progress in proving that removed copies no longer count towards
+	// durable writes: see [proof]. Discarding an entry is always safe, because the copies are then
+	// simply assumed to still count.
 	proofs map[uint16]proof
 
-	// handover is the time of the last poll that the previous manager has stored, or zero if that
-	// is unknown. The name refers to the change of managers, not to the handover of a node's
-	// actives.
+	// handover approximates when this manager took over from the previous one. It is the time of the
+	// last poll that the previous manager stored, or zero if that is unknown. It has nothing to do
+	// with a node handing over its actives.
 	handover time.Time
 	// recordLost means that the stored record was unreadable, so that [Load] has marked every copy
 	// as not in sync. The first call of [Tracker.Observe] clears this flag, and marks the actives
@@ -118,9 +121,9 @@ type evidence struct {
 	recordLost bool
 	// watched is what the last periodic poll has shown. [Tracker.Watch] sets it.
 	watched watched
-	// observed is the last poll that [Tracker.Observe] has evaluated in full, or nil if that poll
-	// required any action. While later polls have the same answers, Observe skips the check of each
-	// vbucket: see steady.go.
+	// observed lets [Tracker.Observe] skip the check of each vbucket while the polls keep returning
+	// the same result: see steady.go. It is the last poll that was checked in full, or nil if that
+	// poll required any action.
 	observed *Poll
 }
 
@@ -132,27 +135,26 @@ type node struct {
 	// stoppedCleanly means that this manager has seen the node's current incarnation begin, and
 	// that the stop before it was clean.
 	stoppedCleanly bool
-	// The field refused is the last time that the node was found to refuse clients, by something
-	// other than a poll. That time only counts while it is later than the node's newest snapshot.
+	// The field refused is when the node was last found closed to clients between two polls. It is
+	// superseded once a later poll finds the node open again.
 	refused time.Time
 	// interruption is set after an event that may have ended the streams into the node, such as a
 	// restart of its agent. It is cleared once a poll shows all those streams again: see
 	// interrupted.go.
 	interruption interruption
-	// The field unanswered is the time of the first poll that the node has missed since its last
-	// answer. It is zero while the node answers. Only the polls that are passed to
-	// [Tracker.Observe] count.
+	// The field unanswered is when the node began to miss polls, or zero while it answers. Only the
+	// polls that are passed to [Tracker.Observe] count.
 	//
-	// The field serving is the latest time at which the node may have served clients, or zero if
-	// this manager knows of no such time. If the node is lost, the replicas of its actives only
-	// count as in sync if they kept up until that time.
+	// The field serving is the latest time at which the node may have served clients, or zero if this
+	// manager doesn't know. If the node is lost, the replicas of its actives must have kept up until
+	// that time to count as in sync.
 	unanswered, serving time.Time
-	// goneAtHandover means that the node was already down when this manager took over: the stored
-	// record says that the previous manager saw the node go down.
+	// goneAtHandover means that the node was already down when this manager took over from the
+	// previous one, according to the record that the previous manager stored.
 	goneAtHandover bool
-	// storedUntil is the node's time in [facts].savedUntil as it was loaded from the store. As long
-	// as savedUntil still has this value, that time was read from the previous manager's clock,
-	// which may differ from ours.
+	// storedUntil is the node's entry in [facts].savedUntil as it was loaded from the store. It is
+	// kept to recognise that time later, because it comes from the previous manager's clock, which
+	// may differ from ours.
 	storedUntil time.Time
 	// snapshots holds the state of the node's copies at the latest polls at which it served
 	// clients, oldest first. A replica of one of the node's actives lags if it takes too long to

@@ -9,15 +9,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A restarted engine changes its actives even before it admits clients: it serves deletes and
-// touches, lets documents expire, and creates or drops collections. These changes get new seqnos.
-// So a copy that has lost its last writes in a crash may seem to be as advanced as its replicas,
-// although its latest changes are different ones.
+// A restarted engine changes its actives even before it lets clients in: it serves deletes and
+// touches, expires documents, and creates or drops collections. These changes get new seqnos. So an
+// active that lost its last writes in a crash may reach the same seqno as its replicas, although it
+// has different changes.
 //
-// The tracker therefore remembers which seqno each of these actives had in its file, until a repair
-// has compared the copy with the vbucket's other copies. Until then the copy is called unadmitted.
-// It keeps that name even if it has been set to dead, and its node has been admitted for the sake
-// of other vbuckets.
+// The tracker therefore remembers the seqno that each restarted active had on disk at startup,
+// until a repair has compared it with the vbucket's other copies. Until that comparison, the copy
+// is called unadmitted. This holds even if the copy has been set to dead, so that its node could be
+// opened to clients for the other vbuckets.
 
 // Unadmitted returns the seqno that a restarted active had in its file, before the engine made any
 // changes of its own. The second result is false unless the copy came back from a restart as an
@@ -36,9 +36,9 @@ func (t *Tracker) Compared(key Key) {
 	delete(t.unadmitted, key)
 }
 
-// LoadedUnknown checks the seqnos that restarted actives had in their files, as reported in
-// [workercmd.Copies].Loaded. It returns the vbuckets for which that seqno may be wrong, by node.
-// The sign is a reported seqno of 0, which stands for an empty file, although the copy has changes.
+// LoadedUnknown returns, by node, the restarted actives for which the seqno at startup may have
+// been misreported in [workercmd.Copies].Loaded. These are the actives that have changes, although
+// the reported seqno is 0, as for an empty file.
 func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string][]uint16 {
 	unknown := map[string][]uint16{}
 	for name, answer := range answers {
@@ -54,10 +54,9 @@ func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string]
 	return unknown
 }
 
-// noteUnadmitted records which seqno each active of a restarted node had in its file, in
-// [facts].unadmitted. The caller must know that the node has just restarted, and hasn't let clients
-// in since. If a copy still has an entry from an earlier restart, the lower of the two seqnos is
-// kept.
+// noteUnadmitted records in [facts].unadmitted the seqno that each of a node's actives had on disk
+// at startup. It may only be called for a node that has just restarted, and hasn't let clients in
+// since. If an earlier restart has already left an entry, the lower seqno is kept.
 func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	for vb, vbCopy := range asLoaded(p.Answers[name]).Copies {
 		earlier, again := t.unadmitted[Key{vb, name}]
@@ -67,20 +66,21 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	}
 }
 
-// pruneUnadmitted drops the entries of [facts].unadmitted whose copies no longer need to be
-// compared with the others. Such a copy is either gone, or already serves clients or has a stream.
+// pruneUnadmitted removes the restarted actives from [facts].unadmitted that no longer need to be
+// compared with their vbuckets' other copies. That applies once a copy is gone, or is already in
+// use: it serves clients, or has a stream.
 //
-// A copy can come into use without that comparison in two ways. An operator may have promoted it.
-// Or an agent of release 0.6 may have restored its streams, which such an agent does without
-// waiting for the manager.
+// A copy can come into use without the comparison in two ways:
+//   - An operator has promoted it.
+//   - An agent of release 0.6 has reopened its streams, without waiting for the manager.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
-		// A stream into the restarted copy shows that the copy is in use. A stream out of it only
-		// shows that if the consumer's agent runs release 0.6, which is recognised by an answer
-		// without an incarnation ID. A newer agent may simply not have noticed yet that its stream
-		// from before the restart is gone.
+		// A stream into the restarted copy proves that the copy is in use. A stream out of it usually
+		// doesn't, because the consumer's agent may still be reporting a stream from before the
+		// restart. So only count an outgoing stream if that agent runs release 0.6, and therefore
+		// reports no incarnation ID.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}
@@ -90,9 +90,9 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// isOvertaken reports whether a restarted active, which has yet to be compared with the other
-// copies, must have been loaded from an outdated file. The sign is another copy with the same
-// failover UUID, and a higher seqno than the restarted copy had in its file.
+// isOvertaken reports whether a restarted active must have been loaded from an outdated file. That
+// is the case if another copy has the same failover UUID, and a higher seqno than the active had at
+// startup. It only considers actives that a repair hasn't checked since their restart.
 func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
 	loaded, ok := t.unadmitted[key]
 	return ok && slices.ContainsFunc(chain, func(other string) bool {

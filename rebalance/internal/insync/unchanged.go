@@ -22,11 +22,12 @@ import (
 // the node's actives. The files that the engine started from lack that entry, so the next start
 // shows whether they have been put back.
 
-// NeedsBranch reports whether a repair should add an entry to the failover log of one of a node's
-// actives. That entry lets the node's next start show whether its present files have been put back.
+// NeedsBranch reports whether a repair should add a failover log entry to one of a node's actives.
+// The entry serves as a marker: if it is missing after the next restart, the node's files have been
+// rolled back, for example to a disk snapshot.
 //
-// The entry is needed if the node has restarted after a clean stop, is waiting to let clients in,
-// and has got no new entry since that start.
+// A marker is needed if the node has restarted after a clean stop, hasn't been opened to clients
+// yet, and has had no new failover log entry since it started.
 func (t *Tracker) NeedsBranch(name string) bool {
 	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.wasNeverAdmitted(name) && !t.HasRefused(name)
 }
@@ -51,13 +52,14 @@ const (
 	damaged
 )
 
-// judgeRestart decides whether a restart has cost a copy any changes. The copy's node must have
+// judgeRestart decides whether a copy has lost changes in a restart. The copy's node must have
 // answered the poll.
 //
-// If the engine has exactly the data of its previous start, its earlier files may have been put
-// back, and only the chain's other copies can rule that out. The copy then only counts as intact if
-// they have all answered, have lost nothing themselves, and have no higher seqno. If the chain has
-// no replica slots, there is nothing to compare with, so the copy is trusted.
+// The hard case is an engine that starts with exactly the same data as last time. Either nothing
+// was written in between, or its files were rolled back, and only the chain's other copies can tell
+// which. The copy then counts as intact if all of them have answered, have lost nothing themselves,
+// and have no higher seqno. A chain without replica slots has nothing to compare with, so its copy
+// is trusted.
 func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
@@ -93,13 +95,12 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// The node may have crashed, which normally means that the copy may have lost writes. But
-		// suppose that the copy has been waiting, ever since an earlier restart, to be compared
-		// with the other copies. It has then taken no writes, and so had none to lose.
+		// The node may have crashed, so the copy may have lost writes. The exception is a copy that has
+		// been out of service since an earlier restart, waiting to be compared with the other copies.
+		// It has taken no writes, so it had none to lose.
 		//
-		// That doesn't hold if an operator has promoted the copy, because a promotion doesn't wait
-		// for the comparison. A promotion leaves a chain with only one member, so such a chain gets
-		// no exception.
+		// But an operator can promote such a copy without waiting for the comparison. That leaves the
+		// copy alone in its chain, so make no exception for chains with one member.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1

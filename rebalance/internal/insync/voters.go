@@ -12,7 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file implements the rule in doc.go: how a copy becomes a voter, and how it stops being one.
+// This file tracks each vbucket's voters: the copies that its active may count towards the majority
+// for a durable write. doc.go has the rule for when a copy becomes a voter, and when it stops being
+// one.
 
 // Majority reports whether the given number of copies is a majority of a chain with the given
 // number of slots.
@@ -42,16 +44,17 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters is a placeholder in [facts].departed. It stands for any copies that an older
-// release may have removed from the chain without recording it, and that may still be in the
-// active's topology. It is not a valid node name, and [lists.Exclude] drops it.
+// unknownVoters is used in place of a node name in [facts].departed, the list of copies that have
+// left a chain but may still count towards durable writes. It means that there may be more such
+// copies, because an older release doesn't record the copies that it removes. It is not a valid
+// node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
-// voters counts the voters of a vbucket: the copies that its active may count towards the majority
-// for a durable write. It also returns the voters that have left the chain.
+// voters counts the copies that a vbucket's active may count towards the majority for a durable
+// write. It also returns those of them that have already left the chain.
 //
-// If an older release may have removed copies from the chain without recording it, voters assumes
-// one such copy for each slot that [Tracker.vacatedSlots] counts.
+// If an older release may have removed copies without recording that, the count includes one
+// unknown copy for each slot that such a copy may have occupied: see [Tracker.vacatedSlots].
 func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []string) {
 	for _, node := range chain.Members() {
 		if !t.gaps[Key{vb, node}].Excluded || slices.Contains(t.departed[vb], node) {
@@ -66,28 +69,28 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	return count, departed
 }
 
-// vacatedSlots counts the replica slots of a chain whose former node may still be in the active's
-// topology. Two kinds of slot count:
-//   - An empty slot.
-//   - A slot whose replica has [Gap].Forgot set, because that replica may be new, and the topology
-//     may not name it yet.
+// vacatedSlots counts the replica slots of a chain for which the active's topology may still name a
+// previous occupant. These are:
+//   - Empty slots.
+//   - Slots whose replica may be new ([Gap].Forgot is set), so that the topology may not have been
+//     updated yet.
 //
-// Once a new replica has caught up, it must be in the topology, because every release sets the
-// topology before it opens the replica's stream.
+// A new replica that has caught up doesn't count. It must be in the topology, because every release
+// sets the topology before it opens the replica's stream.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
 		return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot
 	}))
 }
 
-// CheckEpoch must be called with the bucket's current document before any other method. If the
-// document has a higher epoch than the tracker knows of, a manager of an older release may have
-// changed the bucket since the facts were stored.
+// CheckEpoch detects whether a manager of an older release may have changed the bucket since the
+// tracker was stored. The sign is an epoch in the bucket's document that is higher than the tracker
+// knows. Call it with the current document, before any other method.
 //
 // Such a manager may have set any topology, and removed any copy from its chain, without recording
-// that. So CheckEpoch then assumes the worst. Every replica counts as being in its active's
-// topology again, and so does an unknown former member for each slot that [Tracker.vacatedSlots]
-// counts.
+// that. So CheckEpoch then assumes that all of these count towards durable writes:
+//   - Every replica in the map.
+//   - An unknown former replica for each slot that may have had one: see [Tracker.vacatedSlots].
 func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	if doc.Epoch <= t.epoch {
 		return
@@ -101,13 +104,15 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	}
 }
 
-// BeforeClaim must be called before this manager writes a new epoch to the bucket's document.
-// Otherwise [Tracker.CheckEpoch] would conclude that an older release had written it, and would
-// fall back to the worst assumptions.
+// BeforeClaim tells the tracker that this manager is about to write a new epoch to the bucket's
+// document. Without this call, [Tracker.CheckEpoch] would attribute that epoch to an older release,
+// and would assume the worst about the topologies.
 //
-// The next manager would draw the same conclusion unless the tracker's record is stored too.
-// BeforeClaim only asks for that write if those assumptions would change anything. They would if
-// [Tracker.vacatedSlots] counts a slot in any chain, or if a [Gap] has Excluded or Undecided set.
+// The next manager will make that mistake too, unless the tracker is stored. To save writes,
+// BeforeClaim only requests that if the mistake would have an effect:
+//   - A chain has a slot whose previous occupant may still be in the topology
+//     ([Tracker.vacatedSlots]).
+//   - A [Gap] has Excluded or Undecided set.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
@@ -118,20 +123,22 @@ func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	}
 }
 
-// BeforeMoves is like [Tracker.BeforeClaim], but for a rebalance. It also clears [Gap].Excluded for
-// all replicas. A move sends topologies that name all members of a chain, so any replica may count
-// towards durable writes again.
+// BeforeMoves tells the tracker that a rebalance is about to write a new epoch, like
+// [Tracker.BeforeClaim].
+//
+// It also assumes that all replicas count towards durable writes again, by clearing [Gap].Excluded.
+// Moves send topologies with all members of a chain, including replicas that had been left out.
 func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.epoch, t.dirty = max(t.epoch, epoch), true
 	t.reinstateAll()
 }
 
-// reinstateAll assumes that every replica may be in its active's topology again. It clears
-// [Gap].Excluded, and discards each unfinished [proof].
+// reinstateAll assumes that every replica may count towards durable writes again. It clears
+// [Gap].Excluded, and discards each unfinished [proof] that a copy doesn't count.
 //
-// It also clears [Gap].Undecided, so that copies which are suspected of having lost writes stay
-// suspect until they have caught up. Any chain may now change, and lose the copies that could have
-// disproved the suspicion.
+// It also clears [Gap].Undecided, and so stops waiting for other copies to prove that a restarted
+// copy lost nothing. Chains may change from now on, and those other copies may leave. The restarted
+// copy is assumed to have lost writes until it has caught up.
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
@@ -159,11 +166,12 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 // Rechained records that a vbucket's chain is about to change. It must be called before the map
 // gets the new chain. Moves use [Tracker.Moved] instead.
 //
-// A copy that leaves the chain may still be in the active's topology, so it is added to
-// [facts].departed, unless it is already proved to be out. That is done even if no client is known
-// to have written to the bucket yet, because some actives may already serve clients.
+// A copy that leaves the chain may still count towards durable writes, so it is added to
+// [facts].departed, unless it is already known not to count. This is done even for a bucket with no
+// known writes, because some actives may already serve clients.
 //
-// A replica that joins the chain may be incomplete, so it gets a gap with [Gap].Forgot set.
+// A replica that joins the chain may be incomplete, so it is marked as out of sync, with
+// [Gap].Forgot set.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	if before.Equal(after) {
 		return
@@ -197,23 +205,23 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof is an unfinished proof that copies are no longer voters of a vbucket, as in step 3 of the
-// package documentation. It covers all departed voters, and at most one unresponsive replica that
-// is to be excluded.
+// proof tracks the progress in proving that some copies no longer count towards a vbucket's durable
+// writes, as in step 3 of the package documentation. It covers all copies that have left the chain,
+// and at most one unresponsive replica that is being dropped from the topology.
 //
 // The proof has two stages. First the active must report a topology without those copies. Then the
-// remaining voters must reach the seqno that the active had in that report.
+// remaining copies in the topology must reach the seqno that the active had in that report.
 type proof struct {
 	// excludes is the unresponsive replica that is being taken out of the active's topology. It is
 	// "" if the proof only concerns copies that have left the chain. Until the proof is complete,
 	// the replica is still assumed to count towards durable writes.
 	excludes string
-	// sent is when the active accepted a topology without the replica in the field excludes. Polls
-	// from before that time are ignored.
+	// sent is when the active accepted the topology that drops the unresponsive replica. Earlier
+	// polls are ignored.
 	sent time.Time
-	// The field active is the node whose active copy has reported a topology without the copies
-	// that are being removed. It is "" until there is such a report. If another node becomes
-	// active, the proof starts again from that node's report.
+	// The field active names the node that completed the first stage of the proof: as the vbucket's
+	// active, it reported a topology without the removed copies. It is "" until then. If another node
+	// becomes active, the proof starts over with that node's report.
 	active string
 	// seqno is the high seqno that the active had when it reported the topology without the copies
 	// that are being removed. Those copies can't have confirmed any later write.
@@ -263,9 +271,10 @@ func (t *Tracker) exclude(key Key) {
 	t.setGap(key, gap)
 }
 
-// Proving reports whether it is worth polling again, because the next poll is likely to complete a
-// [proof] that a copy no longer counts towards durable writes. That is so if the proof is only
-// waiting for the remaining replicas to catch up, and all of them have their streams.
+// Proving reports whether another poll is likely to complete a [proof] that a copy no longer counts
+// towards durable writes, so that it is worth polling again. That is the case if the active has
+// already dropped the copy from its topology, and the remaining replicas all have streams and only
+// need to catch up.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for vb, proof := range t.proofs {
 		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
@@ -292,8 +301,9 @@ func (t *Tracker) NextTopology(
 	now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies,
 ) (topology vbmap.Chain, excludes string, ok bool) {
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
-	// A replica is only excluded if all other replicas keep up. Otherwise the proof would never
-	// complete, and durable writes would have to wait for a replica that is behind.
+	// Only drop a replica from the topology if all other replicas keep up. Otherwise durable writes
+	// would have to wait for a lagging one, and we could never prove that the others have every write
+	// that the dropped replica confirmed.
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
 		return t.gaps[Key{vb, node}].Excluded ||
@@ -317,10 +327,10 @@ func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
 
-// staysExcluded reports whether an excluded replica still counts as out of the topology. It returns
-// false if the active reports a topology that names the replica. It also returns false if the
-// replica streams from its active again, because the replica is then about to be put back into the
-// topology.
+// staysExcluded reports whether a replica that was dropped from its active's topology can still be
+// assumed to be out of it. It returns false in two cases:
+//   - The active reports a topology that includes the replica.
+//   - The replica is streaming from the active again, and so is about to be put back.
 func (p *poll) staysExcluded(c member) bool {
 	active := p.copy(c.VB, c.active)
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
@@ -354,11 +364,11 @@ func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]wo
 	}
 }
 
-// dismiss is [Tracker.Dismiss] for one vbucket. The argument survivors lists the chain's members
-// that aren't being failed over.
+// dismiss lets the failover of one vbucket ignore its unresponsive replicas, if another surviving
+// copy has every write that they confirmed: see [Tracker.Dismiss]. The survivors are the chain's
+// members that aren't being failed over.
 //
-// Some of the copies that answer may lack writes that the unresponsive replicas have confirmed. If
-// dismiss excludes the unresponsive replicas, it marks those copies as not in sync.
+// If it succeeds, it also marks any survivor that lacks some of those writes as out of sync.
 func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers map[string]workercmd.Copies) {
 	silent := lists.Keep(survivors, func(node string) bool { _, answered := answers[node]; return !answered })
 	synced := lists.Keep(lists.Exclude(survivors, silent...), func(node string) bool { return t.inSync(Key{vb, node}) })

@@ -20,17 +20,17 @@ import (
 // share its maps, so these are never changed in place.
 type watched struct {
 	at time.Time
-	// missed are the nodes that didn't answer in time.
+	// missed lists the nodes that didn't answer the poll in time.
 	missed []string
-	// streamless has the replicas that had no stream, although their active served clients. Such a
-	// replica only gets a gap if the next poll finds no stream either.
+	// streamless is the set of replicas that had no stream, although their active served clients.
+	// They are only marked as out of sync if the next poll finds no stream either.
 	streamless map[Key]bool
-	// actives has the state of each copy that was the active according to the map. It leaves out
-	// the copies whose nodes didn't answer.
+	// actives holds the polled state of each copy that the map names as active. Copies whose nodes
+	// didn't answer have no entry.
 	actives map[Key]watchedActive
-	// The field uneventful is the last poll that was evaluated in full, or nil if that poll changed
-	// anything. While later polls have the same answers, [Tracker.Watch] skips the check of each
-	// vbucket: see steady.go.
+	// uneventful lets [Tracker.Watch] skip the check of each vbucket while the polls keep returning
+	// the same result: see steady.go. It is the last poll that was checked in full, or nil if that
+	// poll changed anything.
 	uneventful *Poll
 }
 
@@ -40,29 +40,30 @@ type watchedActive struct {
 	// is the time of the poll, and otherwise it is zero.
 	state     mcbp.VBucketState
 	refusedAt time.Time
-	// prepared is the copy's prepared seqno when it was first seen to be active. That seqno may
-	// just be the end of the backfill that built the copy. Only a higher prepared seqno is sure to
-	// belong to a durable write.
+	// prepared is the copy's prepared seqno when it was first seen to be active. It is a baseline:
+	// only a higher value proves that there has been a durable write, because a backfill raises the
+	// prepared seqno too.
 	prepared uint64
 	// stuck means that a durable write has been waiting for its confirmations for longer than
 	// [maxLag]. The replicas may have the write all the same, if only their confirmations are slow.
 	stuck bool
-	// unheard names a node whose link from the active seems to hang during a move: the node has
-	// received nothing from the active for longer than [maxLag]. Only the nodes of the move's new
-	// chain are checked, and only while that chain is in the active's topology. The field is empty
-	// if there is no such node.
+	// unheard names a node that a move is replicating to, but that has received nothing from the
+	// active for longer than [maxLag], so that its link seems to hang. It is empty if there is no
+	// such node. The nodes of the move's new chain are only checked while that chain is in the
+	// active's topology.
 	unheard string
 }
 
-// Watch evaluates one of the periodic polls, which may have overlapped with other operations. It
-// only updates which replicas are in sync, and only for actives that serve clients. Detecting
-// restarts, and proving that copies are out of a topology, is left to [Tracker.Observe].
+// Watch evaluates one of the periodic polls, which may have run concurrently with other operations.
+// It only updates which replicas are in sync, and only for actives that serve clients.
+// [Tracker.Observe] does the rest: it detects restarts, and proves that copies no longer count
+// towards durable writes.
 //
-// The argument asked lists the nodes that were polled. The argument latest is the map as it was
-// after the poll. Vbuckets whose chains have changed meanwhile are skipped.
-//
-// The argument stale means that the tracker's stored state has changed during the poll. The answers
-// may then be older than that state, so they only serve to show that the nodes are alive.
+// Besides the poll, the caller passes:
+//   - The nodes that were polled.
+//   - The map as it was after the poll. Vbuckets whose chains changed during the poll are skipped.
+//   - Whether the tracker's stored state changed during the poll. If so, the replies may be older
+//     than that state, and are only used as signs that the nodes are alive.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
@@ -98,9 +99,9 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 			if !p.isStreaming(c) {
 				streamless[c.Key] = true
 			}
-			// A replica without a stream is only judged if the previous poll found none either. A
-			// stream may be missing for a moment because a move is replacing it, or because its
-			// active has died just after answering.
+			// Only treat a missing stream as a problem if it was missing at the previous poll too. A
+			// stream can be gone for a moment because a move is replacing it, or because the active died
+			// just after answering.
 			if p.isStreaming(c) || t.watched.streamless[c.Key] {
 				t.watchReplica(p, c)
 			}
@@ -133,7 +134,8 @@ func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
 	return was
 }
 
-// watchReplica opens or closes the gap of a replica.
+// watchReplica marks a replica as out of sync if a poll shows that it has fallen behind, and as in
+// sync again once it has caught up.
 func (t *Tracker) watchReplica(p *poll, c member) {
 	gap, behind := t.gaps[c.Key]
 	active, keepsUp := p.copy(c.VB, c.active), p.isStreaming(c) && !t.isLagging(p, c)
@@ -143,14 +145,14 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node):
-		// Keep the gap, even if the replica has caught up. Without it, the tracker would assume
-		// that the replica counts towards durable writes, but the active's topology doesn't name
-		// it. The janitor has to put it back into the topology first.
+		// The replica was dropped from the active's topology, and only its gap records that. So keep
+		// the gap until the janitor has put the replica back, even if it has caught up. Otherwise the
+		// tracker would assume that it counts towards durable writes.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// If the replica has only caught up in memory, a crash would lose the changes that it has
-		// just received. So move the node's time in savedUntil back to when the replica began to
-		// lack changes.
+		// If the replica has only caught up in memory, a crash would lose the changes that it has just
+		// received. The node's disk is then only complete up to when the replica fell behind, so move
+		// savedUntil back to that time.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
@@ -169,7 +171,8 @@ func (t *Tracker) MissedPoll(node string) bool {
 // needn't wait for the next poll.
 func (t *Tracker) Refused(node string, at time.Time) { t.node(node).refused = at }
 
-// refuses reports whether a node has refused clients since it was last seen to admit them.
+// refuses reports whether a node has been found closed to clients since the last poll that found it
+// open.
 func (t *Tracker) refuses(node string) bool { return t.latest(node).at.Before(t.node(node).refused) }
 
 // Served reports whether a copy was active at the last poll at which its node admitted clients.
@@ -309,15 +312,15 @@ func (t *Tracker) isActiveDown(key Key) bool {
 	}
 }
 
-// awaitsDisk reports whether a replica confirms no durable writes because it is waiting for its
+// awaitsDisk reports whether a replica is holding up durable writes because it is waiting for its
 // disk. That is normal after a backfill, until the backfill is on disk.
 //
-// The sign is a durable write that the replica has received, but has neither confirmed nor
-// persisted. Such a replica confirms no later write either. Any replica is in that state for a
-// moment, so the write must also be old enough, in one of two ways:
-//   - The active had already committed or aborted it at an earlier poll.
-//   - It is still pending after [maxLag]. This case is needed because a write that the active has
-//     taken over from its predecessor never times out, and so may stay pending.
+// It looks for a durable write that the replica has received, but has neither confirmed nor
+// persisted, and which therefore blocks all later confirmations. Every write is briefly in that
+// state, so one of these must hold too:
+//   - The active had already committed or aborted the write at an earlier poll.
+//   - The write is still pending after [maxLag]. This covers writes that the active took over from
+//     its predecessor, which never time out.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]
@@ -331,12 +334,12 @@ func (t *Tracker) awaitsDisk(c member) bool {
 	})
 }
 
-// slowLink reports whether the replica c is more than [maxLag] behind its active, as measured by
-// the agent on the replica's node. The agent polls the active over the same route as the stream, so
-// it notices a slow link even if there are no writes.
+// slowLink reports whether a replica is more than [maxLag] behind its active, as measured by the
+// agent on the replica's node. The agent polls the active over the same network route as the
+// stream, so it notices a slow link even if there are no writes.
 //
-// The result is false if the active or the replica has just changed its state, because the agent
-// may not have polled the new active yet.
+// It returns false just after either copy has changed its state, as in a takeover, because the
+// agent may not have polled the new active yet.
 func (t *Tracker) slowLink(c member) bool {
 	steady := func(node string, state mcbp.VBucketState) bool {
 		return !slices.ContainsFunc(t.node(node).snapshots, func(s snapshot) bool { return s.copies[c.VB].State != state })

@@ -66,8 +66,8 @@ type Janitor struct {
 	*Parts
 	*repair.Repairer
 	Standalone *standaloneBuckets
-	// Demotions publishes an event when a janitor run has replaced a node's actives with their
-	// replicas, so that the actives can be moved back later.
+	// Demotions publishes an event when a janitor run has promoted replicas in place of a node's
+	// actives. The event lets the manager move those actives back to the node later.
 	Demotions actors.Bus[catalog.Failback]
 	// Shortened publishes the buckets in which a run has emptied replica slots.
 	Shortened actors.Bus[ShortenedBucket]
@@ -122,7 +122,8 @@ type process struct {
 	skipWait context.CancelFunc
 }
 
-// Reasons for a run. ReasonResume and ReasonOutdated limit what a run does.
+// The values of [Request].Reason, which say why the janitor runs. With ReasonResume or
+// ReasonOutdated, it only does part of its usual work.
 const (
 	ReasonDemand   = "demand"
 	ReasonReturned = "node returned"
@@ -131,9 +132,9 @@ const (
 	// ReasonResume is for the janitor run of a manager that starts during a maintenance window.
 	// Such a run only resumes replication, and repairs nothing else.
 	ReasonResume = "maintenance"
-	// ReasonOutdated is for a node that returns during a maintenance window or a rebalance, and may
-	// still serve vbuckets that were failed over or deleted while it was away. The run only stops
-	// it from serving them.
+	// ReasonOutdated is for when a node comes back during a maintenance window or a rebalance. The
+	// node may still be serving vbuckets that were failed over or deleted while it was away. The
+	// janitor run only stops it from serving them, and repairs nothing else.
 	ReasonOutdated = "outdated copies"
 )
 
@@ -289,9 +290,9 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
-		// Also try the failed-over nodes that don't respond, because the request may still reach
-		// their agents. This is skipped in a run for particular buckets, since a rebalance must not
-		// wait for the timeout in each of its buckets.
+		// Also try to demote the copies on failed-over nodes that don't respond, because the request
+		// may still reach their agents. Skip that if the run is for particular buckets, or else a
+		// rebalance would wait for the timeout once per bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -323,18 +324,18 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
 	if request.Reason == ReasonFailover && request.Unattended {
-		// The rebuild of replicas after a failover can't start until this run has ended. To save
-		// time, first check whether there is anything to repair. The exception is a bucket with
-		// vbuckets that have no active, because only a full repair reports those as lost.
+		// After a failover, replicas can't be rebuilt until this run has ended. To save time, skip the
+		// repair if a quick check finds nothing to do. But always repair a bucket in which some
+		// vbuckets have no active, because only a full repair reports those as lost.
 		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil &&
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded {
-		// The repair would call awaitStart by itself, but only after it has read the bucket's
-		// document. That order lets the initial checks of all buckets share their messages to the
-		// nodes. This run makes no such check, so wait for the bucket's turn now, and let the
-		// repair begin with the latest document.
+		// Wait for this bucket's turn now, so that the repair starts from the latest version of the
+		// bucket's document. Left to itself, the repair reads the document first and waits afterwards.
+		// That only pays off with OnlyIfNeeded, where it lets all buckets share the messages for their
+		// initial checks.
 		awaitStart()
 	}
 	if request.Unattended {
@@ -395,9 +396,11 @@ func (p *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []e
 	}
 }
 
-// Join adds the named nodes to a bucket's servers. If the argument readmit is set, their old copies
-// fill empty slots in the chains, where their histories allow that. Their remaining copies are
-// reserved, so that moves can reuse them.
+// Join adds the named nodes to a bucket's servers.
+//
+// The nodes may still have old copies. If readmit is true, those copies fill empty slots in the
+// chains, where their histories are compatible. Any other old copies are kept, so that moves can
+// reuse them.
 func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readmit bool) error {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {
@@ -457,9 +460,9 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	return j.Workers.Start(ctx, bucket, servers)
 }
 
-// shareManifest sends the collections manifest to the given servers. It only fails if one of the
-// joining nodes doesn't receive the manifest. Such a node may have an outdated manifest of its own.
-// Once the node had joined, that manifest would be taken for a valid manifest of the bucket.
+// shareManifest sends the collections manifest to the given servers, but only fails if a joining
+// node doesn't get it. A joining node may still have an outdated manifest, which would be taken for
+// a valid one once the node is part of the bucket.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {

@@ -30,8 +30,9 @@ func (j *Janitor) SaveCopies(ctx context.Context, doc store.BucketDoc, node stri
 	return nil
 }
 
-// SaveOutside is like [Janitor.SaveCopies] for copies that have left their chains. Their node may
-// be failed over. Nothing else may change the bucket meanwhile.
+// SaveOutside saves all readable documents of a node's copies that are no longer in their chains.
+// It is the counterpart of [Janitor.SaveCopies], and also works if the node is failed over. The
+// caller must ensure that nothing else changes the bucket meanwhile.
 func (j *Janitor) SaveOutside(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	if slices.Contains(doc.Servers, node) {
 		return j.Save(ctx, doc, node, vbs...)

@@ -26,13 +26,12 @@ type saver struct{ parts *Parts }
 // marks returns the store's record diverged/BUCKET, which was added in release 0.5. It has a
 // [diverged.Mark] for each copy whose diverged changes are being saved, or have been.
 //
-// Restoring the store from an older copy has these effects:
-//   - The record may have outdated entries. These are harmless. An entry only applies while its
-//     copy still has the high seqno in the entry, and the copy only counts as saved if it is also
-//     on the entry's history branch.
-//   - The record may lack later entries. Those changes are then saved again.
-//   - One risk remains. If a save was interrupted, its copy is still in the replica state. Without
-//     its entry, that copy may be deleted although it hasn't been saved.
+// If the store is restored from a backup, the record can be wrong in two ways:
+//   - It may have outdated entries. These are harmless. An entry is ignored once the copy's high
+//     seqno has changed, and the copy only counts as saved if its history branch matches too.
+//   - It may lack recent entries. Usually those changes are just saved again. But an interrupted
+//     save leaves its copy in the replica state, and without its entry, that copy may be deleted
+//     unsaved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }

@@ -15,11 +15,11 @@ const headStart = time.Second
 // repairStaggered repairs one bucket after the other, but doesn't let a slow repair hold up the
 // next for longer than [headStart].
 //
-// It calls the function repair for all buckets at once, so that their initial checks can share the
-// same messages to each node. Before that function takes a new epoch and begins to make changes, it
-// must call awaitStart, which blocks until it is the bucket's turn.
+// It starts the callback for all buckets at once, so that their initial checks can share the
+// messages to each node. The callback must then call awaitStart before it takes a new epoch or
+// changes anything. That call blocks until it is the bucket's turn.
 //
-// A panic in that function is propagated to the caller, so that it crashes the janitor and not the
+// A panic in the callback is propagated to the caller, so that it crashes the janitor and not the
 // program.
 func repairStaggered(
 	buckets []string, repair func(bucket string, awaitStart func()) cluster.JanitorBucketReport,

@@ -103,9 +103,11 @@ func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 	return members
 }
 
-// take takes over a member's standalone bucket if it has documents. If the argument anySize is set,
-// the bucket may have any number of vbuckets, and a later request to create the bucket can still
-// choose its other settings. The caller must hold b.mu.
+// take turns a bucket that a member has been serving without a manager into a bucket of the
+// cluster, provided that it has documents. The caller must hold b.mu.
+//
+// Normally the bucket must have the configured number of vbuckets. If anySize is true, any number
+// is accepted, and a later request to create the bucket can still choose its other settings.
 func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := b.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
@@ -202,8 +204,8 @@ func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []c
 	return found, err
 }
 
-// Check refuses a node with documents in a standalone bucket, if the cluster or another member has
-// a bucket of that name too.
+// Check returns an error if a node has documents in a bucket that it serves without a manager, and
+// the cluster or another member has a bucket of the same name. The two buckets could not be merged.
 func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 	for _, bucket := range b.Engines.StandaloneBuckets(node.Name) {
 		found, err := b.find(ctx, bucket, []cluster.Node{node})
@@ -221,9 +223,10 @@ func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 	return nil
 }
 
-// TakeOrConfigure handles a request to create a bucket that already exists. The bucket may exist as
-// a standalone bucket on a node. It may also exist in the cluster, perhaps because the janitor has
-// just taken it over.
+// TakeOrConfigure handles a request to create a bucket that already exists. There are two cases:
+//   - A member is serving the bucket without a manager. The cluster then takes it over.
+//   - The cluster has the bucket. If the janitor has just taken it over, it gets the requested
+//     settings. Otherwise the request fails, because the name is in use.
 func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

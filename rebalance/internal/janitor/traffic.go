@@ -2,12 +2,15 @@ package janitor
 
 import "context"
 
-// forgetAdmissions replaces the bucket's worker on each server where somebody other than the
-// manager has disabled traffic. A worker caches the fact that its engine admits clients, because
-// asking the engine is expensive, so the old worker wouldn't notice the change. The new worker asks
-// again, so the janitor run that follows enables traffic as it would after a restart.
+// forgetAdmissions lets the janitor enable traffic again on the servers where somebody other than
+// the manager has disabled it.
 //
-// Only a run on an operator's command does this, since traffic may have been disabled on purpose.
+// A bucket's worker caches the fact that its engine accepts clients, because asking is expensive,
+// so it doesn't notice such a change. forgetAdmissions therefore replaces the worker. The new one
+// asks the engine again, and the repair that follows enables traffic as it would after a restart.
+//
+// Only runs that an operator has requested do this, since traffic may have been disabled on
+// purpose.
 func (p *process) forgetAdmissions(ctx context.Context, bucket string) {
 	for _, node := range p.Members.Active() {
 		if !p.Health.Node(node.Name).RefusesTraffic(bucket) {

@@ -31,11 +31,10 @@ type past struct {
 	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The
 	// default collection has no origins, because it has no creation event.
 	Origins []origin `json:"origins,omitempty"`
-	// Branches serves to detect whether a vbucket was flushed or recreated, and so got a new
-	// creation event for the collection. It is the checksum of the vbuckets' histories that was
-	// passed to [History.After] when the collection's maximum TTL was last changed, or 0 if that
-	// was unknown. A different checksum at the next change means that this may have happened in
-	// between.
+	// Branches is a checksum of the vbuckets' histories, as passed to [History.After] when the
+	// collection's maximum TTL was last changed, or 0 if it was unknown. If the checksum differs at
+	// the next change, a vbucket may have been flushed or recreated in between. That vbucket then has
+	// a new creation event for the collection.
 	Branches uint32 `json:"branches,omitempty"`
 }
 
@@ -44,13 +43,12 @@ type past struct {
 type origin struct {
 	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
 	Limit int64 `json:"limit"`
-	// Highest says whether the collection may go back to the maximum TTL in the field Limit. It
-	// must not if Highest is above that limit, because new copies would then apply the lower limit
-	// to documents that were written under the higher one.
+	// Highest is the highest maximum TTL that may have applied to the collection since it moved away
+	// from Limit, or 0 if it never has. It only includes settings that have since been replaced, not
+	// the current one, and it never decreases.
 	//
-	// Highest is the highest maximum TTL that may have applied to the collection under any other
-	// setting since this origin, or 0 if there was no other setting. A setting is only counted once
-	// it has been replaced, so the current one is left out. The value never decreases.
+	// If Highest is above Limit, the collection must not be set to Limit again. New copies would then
+	// apply that lower limit to documents that were written under the higher one.
 	Highest int64 `json:"highest,omitempty"`
 }
 
@@ -58,13 +56,12 @@ type origin struct {
 // origin is dropped, so that the first origin and the latest ones remain.
 const maxOrigins = 16
 
-// Unknown returns a cautious history for a bucket whose history was never recorded. The argument l
-// has the bucket's current maximum TTLs, and the argument raised says whether any of them has ever
-// been raised.
+// Unknown returns a cautious history for a bucket whose history was never recorded. It takes the
+// bucket's current maximum TTLs, and whether any of them has ever been raised.
 //
-// If one has, the result assumes that every collection has had a raise that some copy may still
-// lack. Otherwise it only assumes that some copy may lack the latest setting of each collection
-// that has a maximum TTL of its own.
+// If so, it assumes that every collection's maximum TTL was raised, and that some vbucket copy
+// hasn't received that change yet. If not, it only assumes that some copy may lack the latest
+// setting of each collection that has its own maximum TTL.
 func Unknown(l Limits, raised bool) History {
 	h := History{}
 	for id := range l.exists {
@@ -75,11 +72,13 @@ func Unknown(l Limits, raised bool) History {
 	return h
 }
 
-// AfterRestore returns the history to assume if h and l come from an older copy of the store, such
-// as a restored backup. The maximum TTL of any collection may have been raised since that copy was
-// made. So the result assumes that every collection has had a raise that some vbucket copy may
-// still lack. It also assumes that the collection's creation event may carry the value in l: see
-// [origin].
+// AfterRestore returns a cautious version of a history that comes from an outdated store, such as a
+// restored backup. The argument has the maximum TTLs from that same store.
+//
+// Any of them may have been raised since the backup was made. So the result assumes two things
+// about every collection:
+//   - Its maximum TTL was raised, and some vbucket copy hasn't received that change yet.
+//   - Its DCP creation event may carry the maximum TTL from the backup: see [origin].
 func (h History) AfterRestore(l Limits) History {
 	after := History{}
 	for id := range l.exists {
@@ -93,19 +92,20 @@ func (h History) AfterRestore(l Limits) History {
 	return after
 }
 
-// ceiling takes a collection's own limit, and returns the highest effective limit that the
-// collection could have with it. That is the own limit itself, or [Unlimited] if the collection is
-// exempt from limits. It is also Unlimited if the collection inherits the bucket's limit, since the
-// bucket might have none.
+// ceiling returns the highest maximum TTL that can apply to a collection with the given setting,
+// whatever the bucket's maximum TTL is. For an explicit limit, that is the limit itself. It is
+// [Unlimited] if the collection is exempt, or if it inherits from the bucket, which might have no
+// limit.
 func ceiling(own int64) int64 { return Limits{}.resolve(own) }
 
-// Check returns an error if an edit would make new copies expire documents too early. The argument
-// now has the limits before the edit, and the argument next has the limits after it. Check enforces
-// rules 3 and 4 of the package documentation.
+// Check returns an error if changing the maximum TTLs from the first set to the second would make
+// new copies expire documents too early. It enforces rules 3 and 4 of the package documentation:
+//   - A collection must not return to the limit that it was created with, after it has had a higher
+//     one.
+//   - The default collection must not have a higher limit than the bucket.
 //
-// If the default collection already has a higher limit than the bucket, Check only refuses the
-// edits that could make that worse: those that lower the bucket's limit or modify the default
-// collection, and still leave the default collection with the higher limit.
+// If the second rule is already violated, Check only refuses an edit that leaves it violated and
+// could make matters worse, by lowering the bucket's limit or changing the default collection's.
 func (h History) Check(now, next Limits) error {
 	modified := now.Modified(next)
 	if next.ShortenNewCopies() && (next.resolve(inherited) < now.resolve(inherited) || slices.Contains(modified, defaultCollection)) {
@@ -123,8 +123,8 @@ func (h History) Check(now, next Limits) error {
 	return nil
 }
 
-// unusedAbove returns the lowest value above limit that is not an origin, and so is safe to suggest
-// to the operator.
+// unusedAbove returns the lowest maximum TTL above the given one that none of the collection's
+// creation events can carry. That value is safe to suggest to the operator.
 func (p past) unusedAbove(limit int64) int64 {
 	for {
 		limit++
@@ -178,13 +178,14 @@ func (h History) After(now, next Limits, branches uint32) History {
 	return after
 }
 
-// leave records that the collection's maximum TTL is being changed. The argument own is the old
-// value, and the argument branches is as for [History.After].
+// leave updates the collection's history when its maximum TTL is about to change. It takes the old
+// maximum TTL, and the checksum described at [History.After].
 //
-// The old value is added to p.Origins if a vbucket may have written the collection's creation event
-// while that value was in force. That is so at the collection's first change, and whenever branches
-// is unknown or differs from its value at the previous change. For all the other origins, the old
-// value counts towards [origin].Highest.
+// The old value is added to p.Origins if some vbucket's creation event for the collection may carry
+// it. That is the case at the collection's first change. It is also the case if a vbucket may have
+// been flushed or recreated since the previous change, because the checksum differs or is unknown.
+//
+// In all other entries of p.Origins, leave raises [origin].Highest to cover the old value.
 func (p *past) leave(own int64, branches uint32) {
 	isNewOrigin := branches == 0 || branches != p.Branches
 	p.Branches = branches
