@@ -52,10 +52,10 @@ import (
 // change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no
 // error keep working.
 //
-// A write to the store may take effect although it returns an error, for example if its context
-// ends during the commit. The manager undoes such a write before it stores anything else, so that a
-// failed write has no effect. The only exception is a manager that stops before the store has
-// accepted the undo: the next manager may then see the failed write.
+// A failed write to [Config].Store normally has no lasting effect. The store may commit a write and
+// still return an error, for example if the context ends during the commit, but the manager undoes
+// that write before it stores anything else. However, if the manager stops before the undo has
+// succeeded, the next manager may see the failed write.
 type Cluster struct {
 	root  *actors.PID
 	calls *calls
@@ -63,26 +63,27 @@ type Cluster struct {
 	own store.Store
 	// management serves the HTTP port for clients; nil if the port is disabled.
 	management *mgmt.Server
-	// processes collects the process metrics. It is nil without a registerer, and once the metrics
-	// are unregistered.
+	// processes is the Prometheus collector for the metrics of the cluster's actor processes. It is
+	// nil if [Config].Metrics is nil, and after the metrics have been unregistered.
 	processes atomic.Pointer[metrics.Collector]
 
-	// config is the configuration with its credentials removed. Only the field members keeps the
-	// credentials.
+	// config is the configuration, with the user and password cleared. Those are kept only in
+	// c.members.
 	config *Config
 	limits *Limits
 	log    *slog.Logger
 	system *actors.System
 	store  catalog.SettlingStore
-	// actorSystem is the Proto.Actor system that the program can see. It is nil until the program
-	// has either configured one or called [Cluster.ActorSystem].
+	// actorSystem is the Proto.Actor system that is shared with the embedding program. It is nil
+	// until that program sets [Config].ActorSystem or calls [Cluster.ActorSystem].
 	actorSystem atomic.Pointer[actor.ActorSystem]
-	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is nil until this
-	// manager raises the store's format, so that an older release can no longer open the store.
+	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is set when this manager
+	// upgrades the store to a schema version that some older release can't open, and is nil until
+	// then.
 	rollbackWarning atomic.Pointer[string]
 
-	// events is the bus on which the cluster's components publish. subscribers carries copies of
-	// those events, for the program and the event log.
+	// events is the internal bus on which the cluster's components publish. A copy of each event is
+	// forwarded to the subscribers bus, which the embedding program and the event log read.
 	events            *actors.Bus[Event]
 	subscribers       *actors.Bus[Event]
 	replicationEvents *actors.Bus[dcp.Event]
@@ -217,10 +218,10 @@ func (c *Cluster) handleNodeReturn(node string) {
 	c.router.Returned(node)
 }
 
-// tree returns the supervision tree, which has two parts. The first part holds a subtree for each
-// bucket on each node. The second part holds the processes that control those subtrees. If the
-// first part fails, the second part restarts too, and reads from the store which subtrees should
-// exist.
+// tree returns the cluster's supervision tree. The workers come first: there is a subtree for each
+// bucket on each node. They are followed by the "control" subtree, whose processes direct those
+// workers. If the workers' part of the tree fails, the control subtree restarts too, and finds out
+// from the store which workers should exist.
 func (c *Cluster) tree() supervisor.Spec {
 	worker := func(id string, start func() actors.Process) supervisor.ChildSpec {
 		return supervisor.Worker(id, start, actors.WithName(id), actors.WithKind(id))
@@ -279,9 +280,11 @@ func (c *Cluster) load(ctx context.Context) error {
 	return nil
 }
 
-// takeTerm acquires a new leadership term, which the manager needs in order to command agents. It
-// skips that if no node has an agent. In either case it also loads the store's generation, the
-// number that increases when the store is restored.
+// takeTerm starts a new leadership term, without which the nodes' agents would refuse this
+// manager's commands. No term is needed if no node has an agent.
+//
+// With or without agents, takeTerm then loads the store's generation, a counter that goes up
+// whenever the store is restored.
 func (c *Cluster) takeTerm(ctx context.Context) error {
 	if len(c.members.WithAgents()) > 0 {
 		if err := c.leadership.Take(ctx); err != nil {
@@ -356,9 +359,9 @@ func (c *Cluster) registerMetrics(ctx context.Context) error {
 	return nil
 }
 
-// unregisterMetrics unregisters the cluster's metrics. Any call after the first does nothing,
-// because another cluster may have registered metrics of the same names by then, and would lose
-// them.
+// unregisterMetrics removes the cluster's metrics from the Prometheus registerer. Only the first
+// call has any effect. By the time of a later call, another cluster may have registered metrics
+// with the same names, and the call would remove those.
 func (c *Cluster) unregisterMetrics() {
 	if processes := c.processes.Swap(nil); processes != nil {
 		c.config.Metrics.Unregister(processes)
@@ -379,10 +382,9 @@ func (c *Cluster) closeStore() error {
 	return err
 }
 
-// ResumesRebalances reports whether the next manager that opens the store would resume a running
-// rebalance if this manager were closed or lost. This is the case if every active node has an
-// agent. In the report of the resumed rebalance, the field RetryOf has the ID of the original
-// rebalance.
+// ResumesRebalances reports whether a running rebalance would survive the shutdown or crash of this
+// manager. If every active node has an agent, it does: the next manager to open the store resumes
+// it. [Report].RetryOf then links the resumed rebalance to the original one.
 func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and
@@ -437,16 +439,17 @@ func (c *Cluster) Nodes() []Node { return c.members.All() }
 // [Management]. The result is empty if that port is disabled.
 func (c *Cluster) ManagementAddr() string { return c.publisher.Management }
 
-// ActorSystem returns [Config].ActorSystem. If none was configured, the first call creates one, and
-// the cluster's processes and events are available in it from then on.
+// ActorSystem returns the Proto.Actor system in which the cluster's processes and events are
+// available. That is [Config].ActorSystem, if it is set. Otherwise the first call creates a system,
+// and the processes and events appear in it from then on.
 func (c *Cluster) ActorSystem() *actor.ActorSystem {
 	c.actorSystem.Store(c.system.ActorSystem())
 	return c.actorSystem.Load()
 }
 
-// announce publishes an agent's replication event on the EventStream of the program's Proto.Actor
-// system. If the agent runs in that same system, it has published the event there itself, so
-// announce does nothing.
+// announce takes a replication event received from a node's agent, and publishes it on the
+// EventStream of the embedding program's Proto.Actor system. It skips events from an agent that
+// runs in that same system, because such an agent has already published them there.
 func (c *Cluster) announce(instance string, e dcp.Event) {
 	if system := c.actorSystem.Load(); system != nil {
 		if _, shared := system.ProcessRegistry.GetLocal(wire.InstanceID(instance)); !shared {
@@ -497,8 +500,9 @@ func (c *Cluster) Err() error { return whyEnded(c.root, &c.calls.closing) }
 // Throttle returns the current throttle.
 func (c *Cluster) Throttle() Throttle { return *c.throttle.Load() }
 
-// whyEnded returns why a supervision tree has stopped, or nil if it is still running or was closed.
-// A kill during Close counts as closed, because Close kills the tree when its context ends.
+// whyEnded returns the error that stopped a supervision tree. It returns nil if the tree is still
+// running, or was stopped by Close. That includes a tree that was killed while Close was running,
+// because Close resorts to a kill when its context ends.
 func whyEnded(root *actors.PID, closing *atomic.Bool) error {
 	reason := root.Reason()
 	if reason == actors.Shutdown || (reason == actors.Killed && closing.Load()) { //nolint:errorlint // a supervisor that gave up shuts down too, and says why

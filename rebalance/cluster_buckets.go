@@ -63,10 +63,10 @@ func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit
 	})
 }
 
-// CheckBucketEdit validates an edit for [Cluster.EditBucket], and changes nothing. The field Limits
-// of the result lists the drawbacks that the edit would have: writes that would fail, documents
-// that would expire, or a format of the store that older releases can't read. CheckBucketEdit
-// doesn't check whether the bucket's nodes could accept the edit right now.
+// CheckBucketEdit is a dry run of [Cluster.EditBucket]: it validates the edit, and changes nothing.
+// In the result, [BucketChange].Limits warns if the edit would make writes fail, make documents
+// expire, or make the store unreadable to older releases. CheckBucketEdit doesn't check whether the
+// bucket's nodes could accept the edit right now.
 func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.CheckBucketEdit(ctx, bucket, deep.Copy(edit))
@@ -80,14 +80,15 @@ func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.control.BucketLimits(ctx, bucket) })
 }
 
-// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
-// returns them. Call it once you have dealt with those losses. It changes no data, and later losses
-// are reported as usual.
+// AcknowledgeLosses clears a bucket's warnings about possible data loss from its status and its
+// metrics, and returns them. Call it once you have dealt with them. It changes no data, and later
+// losses are reported as usual.
 //
-// A diverged copy may still have the writes that were reported as lost. While the loss is reported,
-// the manager doesn't delete such a copy by itself. Once the loss is acknowledged, the automatic
-// return of the copy's node or [Cluster.Reconcile] may save the copy's changes and then delete it.
-// If you want clients to get those writes back, call [Cluster.PromoteKept] first.
+// The lost writes may still exist on a diverged copy, which a node kept after it left the vbucket's
+// chain. The manager never deletes such a copy on its own while the warning stands. Afterwards, it
+// may back up the copy's changes and delete the copy, either when it adds the node back
+// automatically or in [Cluster.Reconcile]. So if you want clients to get those writes back, call
+// [Cluster.PromoteKept] first.
 func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]PossibleLoss, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]PossibleLoss, error) {
 		doc, err := c.buckets.Get(ctx, bucket)
@@ -155,10 +156,12 @@ type AdoptOption func(*adoption)
 // newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
-// AdoptAfterDisaster tells [Cluster.Adopt] that the nodes in [AdoptWithout] may have gone on
-// serving clients after the store was last written. The surviving nodes may then lack writes that
-// those nodes have acknowledged. So the manager reports a [PossibleLoss] for all vbuckets, and
-// counts no replica as in sync until that replica has caught up again.
+// AdoptAfterDisaster tells [Cluster.Adopt] to assume that data may have been lost. Use it if the
+// nodes passed to [AdoptWithout] may have gone on serving clients after the store was last written,
+// and so may have acknowledged writes that the surviving nodes lack.
+//
+// The manager then reports a [PossibleLoss] for all vbuckets, and treats each replica as out of
+// sync until it has caught up again.
 func AdoptAfterDisaster() AdoptOption { return func(a *adoption) { a.disaster = true } }
 
 // adoption holds the settings from a call's [AdoptOption] arguments.
@@ -167,14 +170,14 @@ type adoption struct {
 	disaster bool
 }
 
-// Adopt updates the store from the nodes. Each node has a map of the bucket, which it hands out to
-// clients, and Adopt replaces the bucket's entry in the store with the newest of those maps. Use it
-// when the store is outdated or has been lost. Any member could have the newest map, so all members
-// have to answer, except those passed to [AdoptWithout].
+// Adopt recovers a bucket's entry in the store from the nodes. Use it when the store is outdated or
+// has been lost. Each node has a copy of the bucket's map, which it hands out to clients, and Adopt
+// stores the newest of those maps. Any member could have the newest map, so all members have to
+// respond, except those passed to [AdoptWithout].
 //
-// Adopt also marks the members' KV engines as belonging to this cluster. Any other manager stops
-// using those engines as soon as it notices the mark. Like [Cluster.RemoveNode], Adopt fails while
-// another operation is running.
+// Adopt also claims the members' KV engines for this cluster. Any other manager stops using those
+// engines as soon as it notices. Like [Cluster.RemoveNode], Adopt fails while another operation is
+// running.
 func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOption) error {
 	var a adoption
 	for _, option := range options {
@@ -220,10 +223,10 @@ func (c *Cluster) recordBackup(ctx context.Context, bucket string, attempt clust
 	return err
 }
 
-// SetRestoring records that the restore of a whole cluster from a backup is unfinished, so that the
-// status warns of missing documents and the restore can be repeated. The argument mark appears in
-// [Status].Restoring for up to a week. Pass the zero value to clear the record once the restore is
-// complete.
+// SetRestoring records that the whole cluster is being restored from a backup. While the record
+// exists, the status warns that documents may be missing, and an interrupted restore can be
+// repeated. The record appears in [Status].Restoring for up to a week. Pass the zero value to clear
+// it once the restore is complete.
 func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
 	const maxUUID, maxPath = 64, 4096
 	if len(mark.Folder) > maxPath {

@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// Every method of a Cluster that can fail goes through [Cluster.do] or [ask]. Arguments that have
-// slices, maps or pointers are copied first, because the work may continue after the call has
-// returned.
+// Every Cluster method that returns an error runs its work through [Cluster.do], or through the
+// function [ask] if it also has a result. The work may continue after the method has returned, so
+// the method first copies any arguments that contain slices, maps or pointers.
 
 // calls tracks the API calls that are in progress.
 type calls struct {
@@ -91,10 +91,11 @@ func (c *Cluster) do(ctx context.Context, call func(context.Context) error) erro
 	return c.closedError(call(ctx))
 }
 
-// change is like [Cluster.do], for a call that skips its write to the store if the requested state
-// is already in effect. Skipping the write is only safe if the store really has that state, but an
-// earlier write may have changed the store although it returned an error. So before it runs the
-// call, change makes sure that such writes have no effect.
+// change is like [Cluster.do], but first undoes any earlier store writes that returned an error,
+// since those may have been committed anyway.
+//
+// Use it for a call that skips its own write if the requested state is already in effect. Without
+// the undo, such a call could report success while the store holds a different state.
 func (c *Cluster) change(ctx context.Context, call func(context.Context) error) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if err := c.store.Settle(ctx); err != nil {

@@ -15,19 +15,20 @@ func (c *Cluster) newClientCheck() *clientcheck.Checker {
 	return &clientcheck.Checker{Options: o}
 }
 
-// clientPorts returns the ports that are advertised to clients, so that the client checker can try
-// them. Each port maps to whether its node is up. The checker skips the ports that map to false.
+// clientPorts returns the ports that are advertised to clients, for the background check that new
+// clients can connect. Each port maps to whether it should be checked now, which depends on whether
+// its node is up.
 func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	ports := map[clientcheck.Port]bool{}
-	// By default, the management port is on the loopback interface. Clients on other machines then
-	// have to work without it anyway, so the port counts as optional.
+	// The default management port listens on the loopback interface, so clients on other machines
+	// can't use it in any case. Mark it as optional unless it was configured explicitly.
 	given := c.config.Management
 	isDefault := given.Listen == "" && given.Advertise == "" && given.Listener == nil
 	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true, IsOptional: isDefault}
 	managementHost, _, _ := net.SplitHostPort(management.Addr)
 	for _, node := range c.members.Active() {
-		// Don't check a node whose agent doesn't answer. The manager may be cut off from that
-		// machine, so a failed check wouldn't show that clients can't reach it.
+		// Skip a node whose agent doesn't respond. The manager itself may be cut off from that machine,
+		// in which case the check would fail although clients can still connect.
 		n := c.health.Node(node.Name)
 		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = n.State == NodeUp && n.Problem != NodeNoAgent
 		if host, _, _ := net.SplitHostPort(node.Addr); host == managementHost && management.Node == "" {

@@ -48,10 +48,10 @@ func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collectio
 // EditCollection sets the maximum TTL of a collection. If the bucket or the collection doesn't
 // exist, the error wraps store.ErrNotFound. Since 1.1.
 //
-// It fails with [ErrInvalidSetting] if the change would make documents expire too early in copies
-// that are built later. For example, a collection can't return to its original maximum TTL after it
-// has had a higher one. A new copy would apply the original limit even to the documents that were
-// written under the higher one.
+// It fails with [ErrInvalidSetting] if the change would make documents expire too early when a
+// vbucket is later copied to another node. For example, suppose that a collection was created with
+// a limit of one hour, which was then raised to one day. It can't go back to one hour, because a
+// new copy would apply that limit even to the documents that were written to last a day.
 func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.SetMaxTTL(collection.Name, collection.MaxTTL) })
 }
@@ -60,9 +60,9 @@ func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection 
 // [DiscardDocuments] it fails with [ErrDeletionNotConfirmed]. If the bucket, scope or collection
 // doesn't exist, the error wraps store.ErrNotFound. Since 1.1.
 //
-// The status may report a conflict, in which nodes have different versions of a collection. To
-// delete only one version, pass the name as NAME@ID, where ID is that version's collection ID in
-// hexadecimal.
+// Nodes can end up with different versions of a collection, which [Cluster.Status] reports as a
+// conflict. To delete just one version, pass NAME@ID as the name, where ID is that version's
+// collection ID in hexadecimal.
 func (c *Cluster) DeleteCollection(ctx context.Context, bucket, name string, options ...EraseOption) (CollectionChange, error) {
 	var veto error
 	if !isConfirmed(options) {

@@ -7,13 +7,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// RollbackWarning returns a warning if this manager has raised the format of the store, so that you
-// can no longer roll back to some older releases. The warning says which releases. The result is ""
-// if this manager has not done that.
+// RollbackWarning says which older releases you can no longer downgrade to, because this manager
+// has upgraded the store's schema. It returns "" if this manager has made no such upgrade.
 //
-// The format is raised by the first use of certain features, such as an ephemeral bucket or
-// automatic failover. Each time that locks out more releases, the warning is replaced, and the new
-// warning is logged.
+// The schema is upgraded on the first use of certain features, such as an ephemeral bucket or
+// automatic failover. Each upgrade that rules out more releases replaces the warning, and logs the
+// new one.
 func (c *Cluster) RollbackWarning() string {
 	if warning := c.rollbackWarning.Load(); warning != nil {
 		return *warning
@@ -21,9 +20,9 @@ func (c *Cluster) RollbackWarning() string {
 	return ""
 }
 
-// watchFormat arranges for a warning to be logged, and kept for [Cluster.RollbackWarning], whenever
-// this manager raises the store's format. Call it before the cluster starts, because starting may
-// already raise the format.
+// watchFormat sets up a callback for when this manager upgrades the store's schema beyond what
+// older releases can open. The callback logs a warning, and keeps it for [Cluster.RollbackWarning].
+// Call watchFormat before the cluster starts, because starting may itself upgrade the schema.
 func (c *Cluster) watchFormat(ctx context.Context) error {
 	isNew, err := store.Untouched(ctx, c.store)
 	if err != nil {

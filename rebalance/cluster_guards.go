@@ -16,15 +16,17 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// This file checks a configuration before it is stored, because a wrong one can do harm. When a
-// member's address changes, the manager makes the engine at the former address stop serving
-// clients. So a configuration that is outdated, or meant for another cluster, could take a working
-// cluster offline.
+// This file checks a configuration before it is written to the store, because a wrong configuration
+// could take a working cluster offline. If it gives a member a new address, the manager makes the
+// engine at the old address stop serving clients. That is harmful if the configuration is just
+// outdated, or was meant for another cluster.
 
-// openStore opens the bucket documents in config.Store. It fails if the configuration seems to be
-// meant for another cluster, or changes the address of an engine that is still running. If
-// config.NodesOnlySeed is set and the store isn't new, openStore clears config.Nodes, so that those
-// nodes are ignored.
+// openStore checks the configuration against the store, and returns the store's bucket records. It
+// fails if the configuration seems to be meant for another cluster, or gives a new address to a
+// member whose engine is still running at the old one.
+//
+// If config.NodesOnlySeed is set and the cluster has already been set up, openStore clears
+// config.Nodes, so that those nodes are ignored.
 func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	if config.Name != "" && len(config.Nodes) > 0 { // otherwise the caller may only be renaming the cluster, or adding nodes
 		if err := nodes.CheckOwner(ctx, config.Store, config.Name, config.Nodes); err != nil {
@@ -44,27 +46,29 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	return documents, checkNewAddresses(ctx, *config, documents)
 }
 
-// owner tracks whether there is proof that the store belongs to the cluster that the caller means
-// to manage. [Cluster.Reconcile] changes nothing without that proof.
+// owner tracks whether the store has been shown to belong to the caller's cluster, rather than to
+// some other cluster. [Cluster.Reconcile] changes nothing until it has.
 //
-// [Open] can't insist on the proof. By the time that a standby becomes the leader, all the nodes in
-// its configuration may have been replaced, so that the configuration no longer matches the right
-// store.
+// [Open] can't make this check mandatory, because even the right store may not match the
+// configuration. For example, all the nodes in a standby's configuration may have been replaced by
+// the time that standby becomes the leader.
 type owner struct {
 	isProved   bool
 	configured []Node
-	// refused is the last list of wanted nodes that failed to prove the ownership, because none of
-	// those nodes had data of the store's buckets. That check has a side effect: it creates the
-	// buckets on the nodes. So the same list isn't checked again until the time in the field retry.
+	// refused and retry rate-limit the check for whether the nodes passed to Reconcile hold this
+	// store's data. That check has a side effect: it creates the store's buckets on those nodes. The
+	// field refused is the last list of nodes on which no data was found, and retry is the earliest
+	// time to check the same list again.
 	refused []Node
 	retry   time.Time
 }
 
 const ownerRetryInterval = 30 * time.Second
 
-// ownerOf returns the initial [owner]. The ownership counts as proved if config.Name matches the
-// cluster name in the store, or if the store doesn't describe a cluster yet. Call ownerOf before
-// the configuration is written to the store, because the two names always match afterwards.
+// ownerOf makes the first check of whether the store belongs to the caller's cluster. It does if
+// config.Name matches the cluster name in the store, or if the store doesn't describe a cluster
+// yet. Call ownerOf before the configuration is written to the store, because the two names always
+// match afterwards.
 func ownerOf(ctx context.Context, config Config) (owner, error) {
 	err := nodes.CheckOwner(ctx, config.Store, config.Name, nil)
 	if errors.Is(err, ErrForeignStore) {
@@ -73,12 +77,17 @@ func ownerOf(ctx context.Context, config Config) (owner, error) {
 	return owner{isProved: true}, err
 }
 
-// proveOwner looks for proof that the store belongs to the caller's cluster: a configured or wanted
-// node has the address of a member, or a wanted node has data of the store's buckets. A matching
-// node name is no proof, because many clusters have a "kv-0".
+// proveOwner looks for proof that the store belongs to the caller's cluster. Either of these is
+// enough:
+//
+//   - A node in the configuration, or one passed to [Cluster.Reconcile], has the same address as a
+//     member in the store.
+//   - A node passed to Reconcile holds data of the store's buckets.
+//
+// A matching node name is no proof, because many clusters have a "kv-0".
 //
 // If proveOwner finds proof, it sets c.owner.isProved. Otherwise it returns the result that
-// [Cluster.Reconcile] should report.
+// Reconcile should report.
 func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconciliation, err error) {
 	o := c.owner
 	if o.isProved, err = c.hasMemberAt(ctx, slices.Concat(o.configured, wanted)); o.isProved || err != nil {
@@ -106,12 +115,12 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 	return result, nil
 }
 
-// hasMemberAt reports whether a member has the address of one of the given nodes, which is evidence
-// that the store belongs to the caller's cluster.
+// hasMemberAt reports whether one of the given nodes has the same address as a member in the store.
+// That is evidence that the store belongs to the caller's cluster.
 //
-// It ignores a member that comes from the configuration and isn't used by any bucket. [Open] may
-// just have copied that member from the configuration into the store, so its address would match in
-// any store.
+// It ignores members that [Open] may just have copied into the store, because those would match
+// even in the wrong store. These are the members that are listed in the configuration, but aren't
+// used by any of the store's buckets.
 func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {
@@ -135,8 +144,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	moves := map[Node]string{}
 	for _, member := range doc.Members {
 		i := slices.IndexFunc(changed, func(n Node) bool { return n.Name == member.Name })
-		// Skip a member whose old address goes to another member, as when two members swap
-		// addresses. The janitor sorts that out: it tells their engines apart by their copies.
+		// Skip a member whose old address is being given to another member, as when two members swap
+		// addresses. The janitor handles that case later, by identifying each engine from the vbucket
+		// copies that it holds.
 		if i >= 0 && !slices.ContainsFunc(changed, func(n Node) bool { return n.Addr == member.Addr }) {
 			moves[member.Node] = changed[i].Addr
 		}
@@ -144,8 +154,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	if len(moves) == 0 {
 		return nil
 	}
-	// The check has to log in to the engines, which may only be possible through their agents. So
-	// it runs in a temporary manager, which knows the stored members and can reach their agents.
+	// To see whether the old engines are still running, we have to log in to them, which may only be
+	// possible through their agents. So set up a temporary manager that knows the stored members and
+	// can reach their agents.
 	config.Name = ""
 	config.Metrics = nil
 	config.ActorSystem = nil
@@ -155,9 +166,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	return errors.Join(c.refuseLiveEngines(ctx, moves), c.system.Close(ctx))
 }
 
-// refuseLiveEngines fails if a member is to get a new address while its engine is still running at
-// the old one. The argument moves has the new address of each such member. The check connects to
-// the members' agents, but starts no process that could change a node.
+// refuseLiveEngines takes a map from members to their proposed new addresses. It fails if the
+// engine of one of those members is still running at its old address. It connects to the members'
+// agents, but starts no process that could change a node.
 func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) error {
 	if err := errors.Join(c.nodes.Engines.Load(ctx), c.takeTerm(ctx)); err != nil {
 		return err

@@ -38,14 +38,18 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
 }
 
-// RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a
-// *[NodeInUseError] while a bucket needs the node, with [ErrCopiesInDoubt] if the node may have the
-// only intact copy of a vbucket, with [ErrUnknownNode] if there is no such node, and with
-// [ErrRebalanceRunning] or a similar error while another operation is running.
+// RemoveNode removes a node from the cluster, without deleting any data on the node. It fails:
 //
-// A node that is also in [Config.Nodes] comes back with the next [Open], unless
-// [Config].KeepRemoved is set. If one KV engine is a member under several names, all but one of the
-// names can be removed; its data stays under the remaining name.
+//   - with a *[NodeInUseError] while a bucket needs the node;
+//   - with [ErrCopiesInDoubt] if the node may have the only intact copy of a vbucket;
+//   - with [ErrUnknownNode] if there is no such node;
+//   - with [ErrRebalanceRunning] or a similar error while another operation is running.
+//
+// If the node is listed in [Config.Nodes], the next [Open] adds it again, unless
+// [Config].KeepRemoved is set.
+//
+// If several members turn out to be the same KV engine, you can remove all but one of them. The
+// engine's data then belongs to the remaining member.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
 }
@@ -60,13 +64,14 @@ type AddBackOption func(*Member)
 // with *[DivergedCopies], and the copies stay.
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
-// AddBack makes a failed-over node active again. The node serves no vbuckets until the next
-// rebalance, which reuses its old copies where their histories allow. If the node is already
-// active, only the options are applied, so [DiscardDiverged] can be given later.
+// AddBack lets a failed-over node rejoin the cluster. The node serves no vbuckets until the next
+// rebalance, which reuses its old copies where their failover logs allow. If the node has already
+// been added back, AddBack only applies the options. So you can call it again later to add
+// [DiscardDiverged].
 //
-// The node has to be reachable, because the manager may still have to tell it that it was failed
-// over. If it does not answer, the error is a *[NodeError]. Like [Cluster.RemoveNode], AddBack
-// fails while another operation is running.
+// The node has to be reachable, because it may not have learnt of its failover yet, and the manager
+// has to tell it. If it does not respond, the error is a *[NodeError]. Like [Cluster.RemoveNode],
+// AddBack fails while another operation is running.
 func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOption) error {
 	options = slices.Clone(options)
 	edit := func(member *Member) {
@@ -92,39 +97,43 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 //     change.
 //   - *[StillServing]: some of the nodes still serve clients and can't be told to stop, and the
 //     request does not allow a loss of data.
-//   - *[FullNodesError]: the nodes still work, and all nodes that could take over are full.
+//   - *[FullNodesError]: the nodes still work, and all nodes that could take over are out of memory
+//     or disk space.
 //   - [ErrNoNodesLeft]: no node would be left.
 //   - [ErrUnknownNode]: the request names a node that is not a member.
 //   - [ErrFailoverRunning]: another failover has to end first.
 //
-// A failover is also refused while the manager won't change a bucket because its store may be
-// outdated, or if the failover would drop a collection that is in conflict.
+// A failover is also refused while the store's record of a bucket may be outdated (see
+// [Cluster.Adopt]), or if it would drop a collection on which the nodes disagree.
 //
 // A failover that is not refused may still be incomplete. [FailoverReport].Err then says what could
 // not be done. To complete the failover, repeat the request, with more nodes if necessary.
 //
-// A failover continues even if ctx ends. After a crash the next [Open] completes it. If the nodes
-// still work, use [Cluster.GracefulFailover] instead, which loses nothing. [Cluster.CheckFailover]
-// only says what would happen.
+// A failover continues even if ctx ends. If the manager crashes, the next [Open] completes it. If
+// the nodes still work, use [Cluster.GracefulFailover] instead, which loses nothing. For a dry run,
+// use [Cluster.CheckFailover].
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) { return c.control.Failover(ctx, deep.Copy(request)) })
 }
 
-// CheckFailover returns the report that [Cluster.Failover] would return now, and changes nothing.
-// It fails with the same errors if the failover would be refused as a whole. If a surviving node
-// doesn't answer, the vbuckets that depend on it are reported as refused, although a real failover
-// may find that it doesn't need that node.
+// CheckFailover is a dry run of [Cluster.Failover]. It changes nothing, and returns the report that
+// the failover would produce now. If the failover would be refused as a whole, CheckFailover fails
+// with the same error.
+//
+// The report can be pessimistic. If one of the remaining nodes doesn't respond, the vbuckets that
+// depend on it are listed as refused, although a real failover may manage without that node.
 func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
 		return c.control.CheckFailover(ctx, deep.Copy(request))
 	})
 }
 
-// GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies
-// active; then the nodes, which hold only replicas by then, are failed over. GracefulFailover
-// returns at once, and the run's report includes the failover. It fails with the same errors as
-// [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and
-// with [ErrRebalanceRunning] during a rebalance.
+// GracefulFailover fails over nodes without losing anything. It starts a rebalance that moves the
+// nodes' actives to other nodes, and then fails the nodes over once they hold only replicas. It
+// returns without waiting. The result of the failover is in the run's [Report].Failover.
+//
+// It fails with [ErrRebalanceRunning] during a rebalance. It can also fail with the same errors as
+// [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	run, err := askRetrying(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.GracefulFailover(ctx, slices.Clone(nodes))
@@ -142,29 +151,30 @@ func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*F
 	})
 }
 
-// Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the
-// active. Clients can then no longer see the writes that only the other copies have. Those copies
-// are kept, but not used, until [DiscardDiverged] allows a rebalance to delete them. The next
-// rebalance builds the replicas. Unlike a failover of the other nodes, this affects no other
-// vbuckets.
+// Promote makes the given node's copy of a vbucket the active. Use it when the manager won't choose
+// an active itself, and reports a [Conflict] or [OrphanedData]. Unlike failing over the other
+// nodes, it affects only this vbucket.
 //
-// Without such a conflict the error is a *[NoConflictError], and nothing changes. Like
-// [Cluster.RemoveNode], Promote fails while another operation is running. If the vbucket has an
-// active and you want a diverged copy instead, use [Cluster.PromoteKept].
+// Clients can then no longer see the writes that only the other copies have. Those copies are kept,
+// but not used, until [DiscardDiverged] allows a rebalance to delete them. The next rebalance
+// builds the replicas.
+//
+// If the vbucket has neither problem, Promote fails with a *[NoConflictError], and nothing changes.
+// To replace a working active with a copy that has diverged from it, use [Cluster.PromoteKept].
+// Like [Cluster.RemoveNode], Promote fails while another operation is running.
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
 	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
-// PromoteKept makes diverged copies of vbuckets active, and returns a description of those copies.
-// A diverged copy has changes that the vbucket's current active lacks, so the janitor keeps it
-// instead of deleting it. Use PromoteKept when a node that was added back has more data than the
-// nodes that replaced it. The former actives then become diverged copies themselves, and are kept,
-// as after [Cluster.Promote].
+// PromoteKept makes a node's diverged copies active, and returns a description of them. A copy is
+// diverged if it has changes that the current active lacks; the janitor keeps such copies instead
+// of deleting them. Use PromoteKept when a failed-over node has been added back, and turns out to
+// have more data than the nodes that replaced it. The former actives are then kept as diverged
+// copies in turn.
 //
-// Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many
-// changes the diverged copies and the current actives each have. The error is a *[NoKeptCopyError]
-// if there is nothing to promote. Like [Cluster.RemoveNode], PromoteKept fails while another
-// operation is running.
+// Unless request.Confirm is set, nothing changes, and the error is a *[PromotionNotConfirmedError]
+// that counts the changes on each side. The error is a *[NoKeptCopyError] if there is nothing to
+// promote. Like [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
 	return askRetrying(ctx, c, func(ctx context.Context) (Divergence, error) {
 		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
@@ -173,29 +183,29 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 
 // EditNode changes the settings of a member. Its name never changes.
 //
-// If the address changes, the node has to answer at the new address, with its data; replications
-// and clients then follow it there. Otherwise the error is an *[AnotherEngineError] or says what
-// has failed, and nothing changes. To move a node that has lost its data, fail it over first, and
-// add it back afterwards. Like [Cluster.RemoveNode], a change of address fails while another
-// operation is running.
+// The edit overrides the node's entry in [Config.Nodes], even after the next [Open], until you
+// change that entry. To change several nodes together, use [Cluster.EditNodes].
 //
-// If a different engine process answers at the new address, the manager treats the change as a
-// crash of the old engine. If nothing answers at the old address, the manager can't tell whether
-// the old engine has stopped or is only cut off. So the caller must guarantee that the old engine
-// and its agent have stopped.
+// # Changing the address
 //
-// The manager takes two precautions in case the old engine is still running. The replicas stop
-// confirming the old engine's writes before the new engine admits clients. And if the manager ever
-// reaches the old engine, it demotes that engine, so that it stops serving clients. Until that
-// demotion, data can be lost:
+// The node must already respond at the new address, and still have its data. Replications and
+// clients then follow it there. If it doesn't, nothing changes, and the error is an
+// *[AnotherEngineError] or says what has failed. To move a node that has lost its data, fail it
+// over first, and add it back afterwards. Like [Cluster.RemoveNode], a change of address fails
+// while another operation is running.
 //
-//   - Clients that reach the old engine read stale data, and lose their plain writes.
+// If the engine at the new address is a different process, the manager acts as if the old engine
+// had crashed. You must guarantee that the old engine and its agent really have stopped, because
+// the manager can't tell a stopped engine from an unreachable one.
+//
+// The manager still takes two precautions. Before the new engine admits clients, the replicas stop
+// acknowledging the old engine's writes. And if the manager ever reaches the old engine, it makes
+// that engine stop serving clients. Until then, an old engine that is still running can lose data:
+//
+//   - Clients that reach the old engine read stale data, and lose their non-durable writes.
 //   - If the bucket has no replicas, those clients lose their durable writes too.
-//   - The old agent may still confirm durable writes on behalf of the node's replicas. Those writes
-//     are lost if their active then fails.
-//
-// The edit takes precedence over the node's entry in [Config.Nodes], also after the next [Open],
-// until you change that entry. To change several nodes together, use [Cluster.EditNodes].
+//   - The old agent may still acknowledge durable writes on behalf of the node's replicas. Those
+//     writes are lost if their active then fails.
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
 	return c.EditNodes(ctx, map[string]NodeEdit{name: edit})
 }
@@ -229,24 +239,24 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.Reset)
 }
 
-// CancelRebuild cancels the rebuild of replicas that the manager has scheduled after an automatic
-// failover. The replicas then stay missing until the next rebalance. It doesn't stop a rebuild that
-// has already started. That is an ordinary rebalance, so stop it with [Run.Stop].
+// CancelRebuild cancels the rebuild of lost replicas that the manager schedules after an automatic
+// failover. The replicas then stay missing until the next rebalance. A rebuild that has already
+// started is not affected. It runs as an ordinary rebalance, so use [Run.Stop] to stop it.
 //
-// The cancellation also keeps [Cluster.Reconcile] from rebuilding the missing replicas, until
-// another node is failed over. It doesn't keep Reconcile from starting a full rebalance once all
-// the nodes in its list are up.
+// [Cluster.Reconcile] respects the cancellation, and won't start a rebuild either until another
+// node is failed over. It still starts a full rebalance once all the nodes passed to it are up.
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }
 
-// Incidents returns the last ten automatic failovers and refusals, newest first.
+// Incidents returns the last ten automatic failovers, newest first, including those that the
+// manager refused to carry out.
 func (c *Cluster) Incidents() []cluster.Incident { return deep.Copy(c.autoFailover.Incidents()) }
 
-// SetRollingRestart records that the caller is restarting all engines in turn, so that the manager
-// takes that into account when other machines want to stop: see [cluster.RollingRestart]. It
-// restarts nothing itself. The record appears in [Status].RollingRestart. Pass the zero value to
-// clear it when the restart is over.
+// SetRollingRestart tells the manager that the caller is restarting all engines, one after another.
+// It restarts nothing itself. The manager uses the information to hold back other planned
+// shutdowns, as described in [cluster.RollingRestart], and shows it in [Status].RollingRestart.
+// Pass the zero value when the restart is over.
 func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.RollingRestart) error {
 	if !restart.Unfinished && restart != (cluster.RollingRestart{}) {
 		return fmt.Errorf("%w: only an unfinished rolling restart has options", ErrInvalidSetting)
@@ -259,9 +269,10 @@ func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.Rolling
 	})
 }
 
-// SetReplacement records that the caller is replacing or retiring machines, so that no machine gets
-// permission to stop meanwhile: see [cluster.Replacement]. The record appears in
-// [Status].Replacement. Pass the zero value to clear it when the replacement is over.
+// SetReplacement tells the manager that the caller is replacing or retiring machines. Until the
+// replacement is over, the manager refuses any machine that asks for permission to shut down: see
+// [cluster.Replacement]. The record appears in [Status].Replacement. Pass the zero value to clear
+// it.
 func (c *Cluster) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
 	return c.change(ctx, func(ctx context.Context) error {
 		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {

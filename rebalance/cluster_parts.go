@@ -43,8 +43,8 @@ import (
 
 // This file creates the parts of a cluster, and wires them together.
 
-// network returns the Dial and Replicate options with which bucket workers reach their nodes. Tests
-// substitute their own implementation.
+// network is the type of a function that decides how the cluster connects to its KV nodes. It
+// returns options with Dial and Replicate filled in. Tests substitute their own implementation.
 type network func(c *Cluster) bucketworker.Options
 
 // sockets is the [network] implementation that uses real connections.
@@ -155,9 +155,9 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	return c
 }
 
-// formerBuckets returns the buckets that a failed-over node may still have, so that the health
-// monitor can read their statistics. It assumes that these are the buckets that the active members
-// have. For a node that isn't failed over, it returns nil. It does not read the store.
+// formerBuckets guesses which buckets a failed-over node still has, so that the health monitor can
+// read their statistics. The guess is every bucket that an active member has. It returns nil for a
+// node that isn't failed over. It does not read the store.
 func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	if member, _ := c.members.Member(node); member.Membership == FailedOver {
 		for _, other := range c.members.Active() {
@@ -167,9 +167,9 @@ func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	return buckets
 }
 
-// followSecrets keeps c.config from holding on to secrets that [Cluster.Reconfigure] may replace.
-// It clears the credentials there. And it replaces the TLS settings there with functions that look
-// up the current certificates each time they are called.
+// followSecrets removes the password and the certificates from c.config, where they would go stale
+// when [Cluster.Reconfigure] replaces them. It clears the credentials, and replaces the TLS
+// settings with functions that look up the current certificates on each call.
 func (c *Cluster) followSecrets() {
 	c.config.Credentials = kv.Credentials{}
 	if settings.Encrypted(c.config) {
@@ -182,7 +182,8 @@ func (c *Cluster) followSecrets() {
 	}
 }
 
-// route sets up how nodes are reached: through their agents, or directly.
+// route creates the components that deliver commands to nodes. A command goes through the node's
+// agent if it has one, and otherwise straight to its KV engine.
 func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) {
 	local := c.newWorkers(network)
 	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
@@ -221,9 +222,9 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	return bucketworker.New(bucketworker.Options{
 		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
 			Connections: c.config.Connections,
-			// Give the workers a longer timeout for state changes than the moves have. If a state
-			// change hangs, the move's watchdog then fires first, and its error is the more helpful
-			// one.
+			// A vbucket state change is timed twice: by the move that asks for it, and by the worker that
+			// sends it. Make the worker's timeout the longer one, so that the move's fires first. The
+			// move's error is more helpful.
 			Limits: workercmd.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,
@@ -234,7 +235,7 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 }
 
 // newRemote returns the connections to the agents that run on the nodes' machines. The agents are
-// given the same timeouts as the argument local, the pool of bucket workers in this process.
+// given the same timeouts as the workers in this process, which it reads from the given pool.
 func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) *remote.Agents {
 	var until func() time.Time
 	if leased, ok := c.store.(store.Leased); ok {

@@ -17,23 +17,23 @@ import (
 type Reconciliation = cluster.Reconciliation
 
 // Reconcile takes the next safe step towards a healthy, balanced cluster that consists of exactly
-// the nodes in the argument wanted. Call it about once a second, with the latest list.
+// the given nodes, called the wanted nodes below. Call it about once a second, with the latest
+// list.
 //
 // # Steps
 //
 // In order of urgency, Reconcile:
 //
 //   - changes the addresses of members that have moved. As with [Cluster.EditNode], you guarantee
-//     that their old engines have stopped. If one member takes over the address of another, whose
-//     own new address can't be used, the other member gets a placeholder address in the domain
-//     "invalid".
+//     that their old engines have stopped. If member A takes over the address of member B, and B's
+//     own new address can't be used, B gets a placeholder address in the domain "invalid".
 //   - fails over nodes that are dead and no longer wanted, and nodes that have turned up at a new
 //     address without their data. It also completes unfinished failovers. Like any failover, these
-//     may lose the latest plain writes. If a bucket could lose more than that, it waits for the
-//     node to return, and the other buckets are failed over without it. A wanted node that is
-//     merely down is left to automatic failover.
-//   - applies changes of the nodes' fields Group, Weight and External, adds new nodes once they
-//     answer, and adds back wanted nodes that were failed over.
+//     may lose the latest non-durable writes. A bucket that could lose more than that is left out
+//     of the failover, and waits for the node to return. A wanted node that is merely down is left
+//     to automatic failover.
+//   - applies changes to a node's Group, Weight and External fields, adds new nodes once they
+//     respond, and adds back wanted nodes that were failed over.
 //   - starts a rebalance once all wanted nodes are up. It doesn't wait for the rebalance to end.
 //   - rebuilds missing replicas on the nodes that are up, if that rebalance can't start yet. After
 //     an automatic failover, it first waits for [AutoFailoverSettings].RebuildAfter. It doesn't
@@ -43,15 +43,23 @@ type Reconciliation = cluster.Reconciliation
 //
 // # Safety
 //
-// Reconcile never risks the loss of a durable write. It never recreates a lost vbucket of a
-// persistent bucket, and never removes a node that may hold writes that are reported as missing. It
-// only discards the diverged changes of a returning node if that breaks none of these rules, and
-// only after saving them: see [Config].DivergedFolder. If these rules block a step, the field Loss
-// of the result says so. Possible losses that block no step are only reported by [Cluster.Status].
+// Reconcile never:
 //
-// The cluster doesn't shrink if the wanted nodes are too few for a bucket's active and replicas.
-// Loss is set then too. To accept fewer copies, lower the bucket's number of replicas with
-// [Cluster.EditBucket]. Meanwhile dead nodes are still removed, unless only one node is wanted.
+//   - risks the loss of a durable write;
+//   - recreates a lost vbucket of a persistent bucket;
+//   - removes a node that may still hold writes that have been reported as lost.
+//
+// A node that returns after a failover may have changes that the current actives lack. Reconcile
+// only discards those changes if that breaks none of these rules, and backs them up first: see
+// [Config].DivergedFolder.
+//
+// If a rule blocks a step, [Reconciliation].Loss says so. Possible losses that block no step are
+// only reported by [Cluster.Status].
+//
+// The cluster doesn't shrink if the wanted nodes are too few to hold a bucket's active and all its
+// replicas. Loss is set in that case too. To accept fewer copies, lower the bucket's number of
+// replicas with [Cluster.EditBucket]. Meanwhile dead nodes are still removed, unless only one node
+// is wanted.
 //
 // Reconcile takes no step until it has proof that the store belongs to the caller's cluster.
 // Without proof, Loss wraps [ErrForeignStore]. Any of these is proof:
@@ -69,16 +77,16 @@ type Reconciliation = cluster.Reconciliation
 // During a maintenance window, Reconcile only changes the addresses of nodes that are down, and has
 // the janitor repair those nodes once they are up again.
 //
-// If another operation is running, Reconcile normally leaves its next step until that operation has
-// ended. But it interrupts a rebuild in order to change a node's address, fail a node over or add a
-// node back.
+// If another operation is running, Reconcile normally waits for it to end before taking the next
+// step. But it interrupts a rebuild of replicas in order to change a node's address, fail a node
+// over or add a node back.
 //
 // After a step has failed, the result says why. The step is retried with exponential backoff, or
-// when the nodes change. As with [Cluster.Unmet], the result may not show a fault of the last few
-// seconds.
+// when the nodes change. As with [Cluster.Unmet], the result may not reflect a fault from the last
+// few seconds.
 //
-// Each call waits for new addresses to answer, for up to 5 s or half of the time that ctx has left,
-// whichever is shorter.
+// Each call waits for new addresses to respond, for up to 5 s or half of the time that ctx has
+// left, whichever is shorter.
 //
 // Reconcile only returns an error if ctx ends, if the store fails, or if the list is invalid. It
 // fails with [ErrInvalidSetting] if the list is empty, has an invalid node, or has a name or an

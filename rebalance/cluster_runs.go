@@ -91,13 +91,12 @@ func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 // For one that has ended, use [Cluster.Run].
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
-// Run returns the handle on the rebalance with the given ID. That must be the current rebalance, or
-// a recent one that ran since the cluster was opened. For any other ID, Run returns nil, even if
-// the rebalance's report still exists. If the ID belongs to an interrupted rebalance that has been
-// restarted, Run returns the handle on the new run.
+// Run returns the handle on the rebalance with the given ID. If that rebalance was interrupted and
+// then restarted, it returns the handle on the restarted one.
 //
-// To get the current rebalance without knowing its ID, use [Cluster.CurrentRun]. For rebalances
-// that earlier managers ran, use [Cluster.Report].
+// Handles only exist for the current rebalance, and for recent ones since the cluster was opened.
+// For any other ID, Run returns nil, but [Cluster.Report] may still have the report. To get the
+// current rebalance without knowing its ID, use [Cluster.CurrentRun].
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
 // Reports returns the reports of the last five rebalances at most, newest first, including those
@@ -122,22 +121,22 @@ func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 	return nil, fmt.Errorf("%w: %q", ErrNoReport, id)
 }
 
-// maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten window
-// to be noticed.
+// maxMaintenance is the longest maintenance window allowed. It is ample for any real maintenance,
+// yet short enough that a forgotten window doesn't go unnoticed.
 const maxMaintenance = 7 * 24 * time.Hour
 
 // StartMaintenance opens a maintenance window of the given length, which can be up to a week.
 // During the window, the manager suspends all automatic work:
 //
-//   - automatic failovers, and the rebuilds and returns of nodes that follow them;
-//   - handovers before a clean stop;
-//   - automatic runs of the janitor, and recreating buckets on nodes that have lost them;
-//   - retries of failed rebalances;
-//   - compactions and background comparisons.
+//   - failing nodes over, rebuilding their replicas, and adding them back;
+//   - moving a node's actives away before it shuts down;
+//   - running the janitor, and recreating buckets on nodes that have lost them;
+//   - retrying failed rebalances;
+//   - compacting files, and comparing copies in the background.
 //
 // So if a node dies or stops during the window, its active vbuckets go offline. Work that has
 // already begun is finished, and replication continues. When the window ends, the suspended work
-// resumes. A second call changes when the window ends.
+// resumes. Calling StartMaintenance during a window sets a new end time.
 //
 // Operations that you request explicitly work as usual. A rebalance or failover still makes the
 // repairs that it needs before it starts and after it ends.
@@ -145,8 +144,8 @@ const maxMaintenance = 7 * 24 * time.Hour
 // A KV engine that is restarted during maintenance serves no clients until the window ends, or
 // until [Cluster.Janitor] is called.
 //
-// Maintenance survives a restart of the manager. If ctx carries a reason, that reason is recorded
-// instead of the argument: see [WithOrigin].
+// The window survives a restart of the manager. A reason attached to ctx with [WithOrigin]
+// overrides the reason argument.
 func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, reason string) (Maintenance, error) {
 	if length <= 0 || length > maxMaintenance {
 		return Maintenance{}, fmt.Errorf("rebalance: the maintenance window is %v, must be more than 0 and at most %v",

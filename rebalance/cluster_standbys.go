@@ -15,9 +15,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file contains the leader's part in making sure that a standby manager can take over. The
-// leader keeps track of the standbys, gives up its lease when it can't do its work, and refuses
-// buckets that a standby's release couldn't handle.
+// This file contains what the leading manager does to make sure that a standby manager can take
+// over. It keeps track of the standbys, and gives up its lease when it can no longer do its work.
+// It also refuses to create buckets that a standby running an older release couldn't handle.
 
 // watchOwnWork runs a watchdog that stops this manager and releases its lease if it can't do its
 // work as the leader.
@@ -52,7 +52,8 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	}
 }
 
-// listStandbys turns a panic into an error, like the store's other reads.
+// listStandbys reads the list of standby managers from the store. As with other reads from the
+// store, a panic in the store's code is returned as an error.
 func (c *Cluster) listStandbys(ctx context.Context, shared store.Shared) (standbys []store.Standby, err error) {
 	err = task.Guard(c.log, func() error {
 		standbys, err = shared.Standbys(ctx)
@@ -72,8 +73,8 @@ func (c *Cluster) voters(ctx context.Context) (voters []store.Voter, err error) 
 	return voters, err
 }
 
-// managerProblems lists the managers that are missing or unfit. There are none unless the store is
-// shared.
+// managerProblems reports the managers that aren't running, or that would be unable to act as the
+// leader. It returns nil unless several managers share the store.
 func (c *Cluster) managerProblems(ctx context.Context) ([]healing.ManagerProblem, error) {
 	shared, ok := c.store.Unwrap().(store.Shared)
 	if !ok {
@@ -96,9 +97,9 @@ func (c *Cluster) managerProblems(ctx context.Context) ([]healing.ManagerProblem
 	return m.Problems(), err
 }
 
-// standbys lists the standby managers. There are none unless the store is shared. If the store
-// knows how many managers there should be, the list has a zero Standby for each manager that isn't
-// running.
+// standbys lists the standby managers. It returns nil unless several managers share the store. If
+// the store knows how many managers there should be, the list is padded with a zero-valued entry
+// for each manager that isn't running.
 func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	shared, ok := c.store.Unwrap().(store.Shared)
 	if !ok {
@@ -111,9 +112,9 @@ func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	return standbys, err
 }
 
-// checkStandbys refuses to create a bucket whose kind or storage backend is unknown to a standby
-// manager that runs an older release. Once such a bucket is in the store, that standby could no
-// longer open the store, and so could not take over.
+// checkStandbys returns an error if a standby manager is too old to support a new bucket's kind or
+// storage backend. With such a bucket in the store, that standby could no longer open the store,
+// and so could not take over.
 func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
 	needs := settings.Backend(bucket)
 	if settings.Merge(bucket, bucket).Kind == Ephemeral {

@@ -56,8 +56,8 @@ func (c *Cluster) Replications(ctx context.Context) []ReplicationRecord {
 	return deep.Copy(c.nodes.Replications(ctx, true))
 }
 
-// ReplicationStates is like [Cluster.Replications], but cheap enough to poll: it omits the flight
-// recorders, which are nearly all of the cost.
+// ReplicationStates is like [Cluster.Replications], but cheap enough to poll. It leaves out each
+// replication's log of recent DCP messages, which accounts for nearly all of the cost.
 func (c *Cluster) ReplicationStates(ctx context.Context) []ReplicationRecord {
 	return deep.Copy(c.nodes.Replications(ctx, false))
 }
@@ -133,13 +133,12 @@ func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 
 const engineLogTimeout = 8 * time.Second
 
-// EngineLog returns the end of the log of a node's KV engine. The argument size says how many bytes
-// of the log to read, up to 2 MiB. Text that the engine has marked as user data is redacted.
-// EngineLog waits a few seconds at most.
+// EngineLog returns the last size bytes of a node's KV engine log, up to 2 MiB. Text that the
+// engine has marked as user data is redacted. EngineLog waits a few seconds at most.
 //
-// The log is read by the node's agent. If the node has no agent, or its agent is too old or finds
-// no log in [AgentConfig].EngineFolder, that is not an error. The result absent then says why there
-// is no text.
+// The log is read by the node's agent. It is unavailable if the node has no agent, or if the agent
+// is too old or finds no log in [AgentConfig].EngineFolder. That is not an error: the text is
+// empty, and the second result explains why.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
 	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {
 		if _, known := c.members.Endpoint(node); !known {

@@ -10,12 +10,13 @@ import (
 // Users returns the accounts of applications, and the nodes that don't have the latest change yet.
 func (c *Cluster) Users() cluster.Users { return deep.Copy(c.users.Users()) }
 
-// AddUser creates an account for an application. Every node needs an agent that manages its
-// engine's users: see [AgentConfig].SetUsers.
+// AddUser creates an account for an application. It requires every node to have an agent that can
+// set its engine's users: see [AgentConfig].SetUsers.
 //
-// Like [Cluster.EditUser] and [Cluster.RemoveUser], AddUser stores the change and then waits a few
-// seconds at most for the nodes. Nodes that it does not reach are listed by [Cluster.Users], and
-// get the change as soon as possible. A restarted engine gets the change before it serves clients.
+// AddUser stores the change, and then waits up to a few seconds for the nodes to apply it, as do
+// [Cluster.EditUser] and [Cluster.RemoveUser]. Nodes that can't be reached get the change as soon
+// as possible, and [Cluster.Users] lists them until then. A restarted engine gets the change before
+// it serves clients.
 func (c *Cluster) AddUser(ctx context.Context, user cluster.NewUser) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Add(ctx, deep.Copy(user)) })
 }

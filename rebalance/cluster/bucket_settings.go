@@ -8,18 +8,22 @@ import (
 
 // BucketSettings are a bucket's rules for documents and writes. Since 0.8.
 //
-// The meaning of an empty field depends on where the settings are used. When a bucket is created,
-// an empty field gets its default, unless the bucket already exists on the engines, in which case
-// it gets the value that they use. In an edit, an empty field changes nothing. In a status, an
-// empty field means that the store has no value for that setting yet.
+// What an empty field means depends on where the settings are used:
 //
-// Once any bucket has a value other than the default, releases before 0.8 can no longer open the
-// store. So such values are refused while a standby manager runs one of those releases.
+//   - When you create a bucket, it selects the default. If the bucket already exists on the
+//     engines, it selects the value that they use.
+//   - When you edit a bucket, it leaves the setting unchanged.
+//   - In a status, it means that the store has no value for the setting yet.
+//
+// Giving any bucket a non-default value makes the store unreadable to releases before 0.8. So such
+// values are refused while a standby manager runs one of those releases.
 type BucketSettings struct {
 	// MaxTTL is the longest time that a document may live, unless its collection has a limit of its
-	// own. It is a duration, or "none", which is the default. Setting or lowering it can make
-	// existing documents expire too, because engines apply it to all the documents that they
-	// receive when they build a new copy.
+	// own. It is a duration, or "none", which is the default.
+	//
+	// Setting or lowering MaxTTL can also make existing documents expire. When an engine builds a new
+	// copy of a vbucket, it applies the current limit to every document that it receives, including
+	// old ones.
 	MaxTTL Lifetime `json:"max_ttl,omitempty"`
 	// MinDurability raises every write to at least this level: none (the default), majority,
 	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only support the first
@@ -43,9 +47,10 @@ type BucketSettings struct {
 type Lifetime string
 
 // ErrExpiryNotConfirmed means that a call was refused because it could make existing documents
-// expire, and the caller has not accepted that. Setting or lowering the maximum TTL of a bucket
-// that may have documents needs [BucketEdit].Confirm. A rebalance whose moves would make documents
-// expire early needs [Request].AllowExpiry.
+// expire. To go ahead anyway, set:
+//
+//   - [BucketEdit].Confirm, to set or lower the maximum TTL of a bucket that may have documents;
+//   - [Request].AllowExpiry, to run a rebalance whose moves would make documents expire early.
 var ErrExpiryNotConfirmed = errors.New("this needs confirmation")
 
 // describe lists the fields that are set, with their values.

@@ -13,8 +13,8 @@ type CertificateExpiry struct {
 	Key string `json:"key"`
 	// At is the earliest expiry time of any certificate in the chain.
 	At time.Time `json:"at"`
-	// CA is the name of the certificate that expires first, if that is an issuer's certificate. It
-	// is empty if the leaf certificate expires first.
+	// CA names the certificate authority whose certificate is the first in the chain to expire. It is
+	// empty if the leaf certificate expires first.
 	CA string `json:"ca,omitempty"`
 	// Fingerprint is the SHA-256 hash of the certificate that expires first, in hexadecimal.
 	Fingerprint string `json:"fingerprint"`
@@ -23,7 +23,8 @@ type CertificateExpiry struct {
 // IsNear reports whether the chain has expired by now, or will within two weeks.
 func (e CertificateExpiry) IsNear(now time.Time) bool { return e.At.Sub(now) < certchain.Notice }
 
-// Describe returns the rest of a sentence that begins with Key, such as "expires on 2030-01-02".
+// Describe returns a phrase such as "expires on 2030-01-02". Put e.Key in front of it to get a
+// complete sentence.
 func (e CertificateExpiry) Describe(now time.Time) string {
 	text := "expires on " + e.At.UTC().Format(time.DateOnly)
 	if now.After(e.At) {

@@ -5,16 +5,17 @@ type Condition string
 
 // The conditions. The command "shearpin wait" has flags of the same names.
 const (
-	// Healthy means that all active nodes and their agents are up, and that every vbucket has its
-	// active and all its replicas, with the replicas in sync. It also means that no copy is known
-	// to be unreadable, and that no durable writes are held up because a replica has yet to write
-	// its backfill to disk.
+	// Healthy means that all of the following hold:
+	//   - All active nodes and their agents are up.
+	//   - Every vbucket has its active and all its replicas, and the replicas are in sync.
+	//   - No copy is known to be unreadable.
+	//   - No durable writes are waiting for a replica to write its backfill to disk.
 	Healthy Condition = "healthy"
 	// Balanced means that no operation is running or pending, and a rebalance would
 	// have nothing to move.
 	Balanced Condition = "balanced"
-	// Settled means that a machine can be taken away: the cluster is healthy and balanced, with no
-	// failed-over or stopping node and no maintenance window.
+	// Settled means that it is safe to take one machine out of service. The cluster is [Healthy] and
+	// [Balanced], no node is failed over or shutting down, and no maintenance window is open.
 	Settled Condition = "settled"
 )
 

@@ -22,25 +22,29 @@ type Config struct {
 	// Name is the cluster's name, shown to other managers that try to use its nodes. If empty, it
 	// is derived from the cluster's UUID.
 	Name string
-	// Nodes are added to the nodes that the store already has. Together they must be at least one
-	// node; rebalance.Cluster.AddNode adds more later.
+	// Nodes lists nodes to add to the cluster, on top of the members recorded in the store. The
+	// cluster must end up with at least one node. To add more later, use rebalance.Cluster.AddNode.
 	//
-	// If a node has different settings here and in the store, the more recent change wins. So an
-	// edit with rebalance.Cluster.EditNode stays in effect until you change the node's entry here.
+	// If a node's settings here differ from those in the store, the ones that were changed last
+	// apply. So an edit with rebalance.Cluster.EditNode stays in effect until you change the node's
+	// entry here.
 	Nodes []Node
 	// KeepRemoved makes the removal of a node stick, even if the node is still listed in Nodes. By
 	// default, a listed node that was removed with rebalance.Cluster.RemoveNode is added again.
 	// With KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
 	KeepRemoved bool
-	// NodesOnlySeed means that the field Nodes is only used to set up a new cluster. rebalance.Open
-	// then ignores Nodes if the store has ever had a bucket, and rebalance.Cluster.Reconfigure
-	// always ignores it. Set NodesOnlySeed if there are standby managers, because a standby's list
-	// of nodes may be outdated by the time that it becomes the leader.
+	// NodesOnlySeed restricts the use of Config.Nodes to setting up a new cluster. Once the store has
+	// had a bucket, rebalance.Open ignores that list. rebalance.Cluster.Reconfigure always ignores
+	// it.
+	//
+	// Set NodesOnlySeed if there are standby managers, because a standby's list of nodes may be
+	// outdated by the time it becomes the leader.
 	NodesOnlySeed bool
-	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. Before
-	// a rebalance, the manager uses it to check that the nodes have room for their new copies. Real
-	// engines don't report their free space, so that check needs either this field or an agent that
-	// measures the disk. If both are available, the lower figure counts.
+	// DiskSpace maps a node's name to the disk space available for its buckets' files, in bytes.
+	// Before a rebalance, the manager checks that the nodes have room for their new copies. Unlike
+	// embedded nodes, real KV engines don't report their free space, so the check relies on this
+	// field or on the node's agent, which measures the disk. If both are available, the lower figure
+	// is used.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials
@@ -56,38 +60,42 @@ type Config struct {
 	// Mechanisms are the SASL mechanisms to use, preferred first; see [kv.Endpoint].
 	// Empty means all.
 	Mechanisms []kv.Mechanism
-	// AllowPlainAuth allows sending the password over an unencrypted connection. There is no
-	// exception for connections to this machine: they also need AllowPlainAuth for that.
+	// AllowPlainAuth allows sending the password over an unencrypted connection. It is required even
+	// for connections to the local machine.
 	AllowPlainAuth bool
 	// Dial opens all connections, and must return soon after its context ends. Nil means a
 	// net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// LookupHost returns the addresses of a host, as [net.Resolver.LookupHost] does. While it is
-	// slow or fails, the last known addresses are used. Each call has a timeout of 30 s, and may
-	// still be running after the cluster is closed. Nil means the system's resolver, unless Dial is
-	// set, in which case Dial receives unresolved names.
+	// LookupHost resolves a host name, like [net.Resolver.LookupHost]. While lookups are slow or
+	// fail, the cluster keeps using the last known addresses. Each lookup has a timeout of 30 s, and
+	// may still be running after the cluster is closed.
+	//
+	// If LookupHost is nil, the system's resolver is used. But if it is nil and Dial is set, no
+	// lookups are made, and Dial is passed the host names.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
-	// Store keeps the manager's state, such as the members and the maps. The caller closes it.
+	// Store keeps the manager's state, such as the members and the vbucket maps. The caller closes
+	// it.
 	//
-	// Nil means an in-memory store that is lost when the cluster is closed. An in-memory store is
-	// not enough for nodes with agents, because agents accept a new manager only if it has the
-	// previous manager's state.
+	// Nil means an in-memory store, which is lost when the cluster is closed. Don't use that if nodes
+	// have agents: an agent only accepts a new manager that has the previous manager's stored state.
 	//
-	// If the store is a [store.Leased], every node needs an agent, and the manager stops when it
-	// loses the lease.
+	// If the store grants leadership through a lease (see [store.Leased]), every node needs an agent,
+	// and the manager stops when it loses the lease.
 	Store store.Store
-	// DivergedFolder is a folder for the changes that would otherwise be lost when a diverged copy
-	// is deleted, because no other copy has them. The manager saves such changes there for the
-	// nodes that have no agent. If DivergedFolder is empty, it doesn't save them. A node with an
-	// agent doesn't use this folder: the agent saves the changes next to its own state file.
-	DivergedFolder string
-	// Supersede makes the nodes' agents follow this manager even if its store may be older than the
-	// previous manager's store, for example because it is a copy of that store's file. Without
-	// Supersede, the agents refuse such a manager.
+	// DivergedFolder is where the manager backs up data before it deletes a diverged copy, that is, a
+	// copy of a vbucket with changes that no other copy has. If DivergedFolder is empty, the manager
+	// doesn't back those changes up.
 	//
-	// The store is then treated as if it had been restored with store.Restore: the manager changes
-	// no bucket until it has checked whether the bucket's nodes have a newer map. If they do, call
-	// rebalance.Cluster.Adopt.
+	// It only applies to nodes without an agent. An agent saves its node's changes itself, next to
+	// its own state file.
+	DivergedFolder string
+	// Supersede lets this manager take over with a store that may be outdated, such as a copy of the
+	// previous manager's store file. Without Supersede, the nodes' agents refuse to follow such a
+	// manager.
+	//
+	// With it, the store is treated as if it had been restored with store.Restore. Before the manager
+	// changes a bucket, it checks whether the bucket's nodes have a newer map than the store. If they
+	// do, call rebalance.Cluster.Adopt to update the store.
 	Supersede bool
 	// Log gets one line per state change; nil discards them. Its handler must not block, because
 	// the work that logs a line waits for it.
@@ -97,12 +105,16 @@ type Config struct {
 	// wrap it with prometheus.WrapRegistererWith, to give each cluster's metrics a label of their
 	// own.
 	Metrics prometheus.Registerer
-	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are
-	// then actors in it, and the events of the cluster, its replications and its supervisors appear
-	// on its EventStream, as values. To watch a process, take its PID.Actor from a supervisor.Event
-	// or from rebalance.Cluster.Tree. Some processes have names, such as
-	// "shearpin/NAME/orchestrator", so clusters that share a system need different cluster names.
-	// The system's Shutdown does not stop the cluster; call rebalance.Cluster.Close first.
+	// ActorSystem is an optional Proto.Actor system for the cluster to run in. The cluster's
+	// processes become actors in that system. The events of the cluster, its replications and its
+	// supervisors are published on the system's EventStream, as values.
+	//
+	// To watch one of the processes, get its PID from a supervisor.Event or from
+	// rebalance.Cluster.Tree, and use PID.Actor.
+	//
+	// Clusters that share a system need different names, because the cluster's name is part of some
+	// actors' names, as in "shearpin/NAME/orchestrator". Shutting the system down does not stop the
+	// cluster, so call rebalance.Cluster.Close first.
 	ActorSystem *actor.ActorSystem
 	// Limits sets timeouts and concurrency limits.
 	Limits Limits
@@ -126,9 +138,9 @@ type Config struct {
 	JanitorInterval time.Duration
 	// Retry restarts failed rebalances automatically.
 	Retry RetryConfig
-	// AutoFailover says whether nodes that stay down are failed over. Every node needs an agent for
-	// that. Settings from rebalance.Cluster.SetAutoFailover take precedence until this field
-	// changes.
+	// AutoFailover configures the automatic failover of nodes that stay down. It requires an agent on
+	// every node. A call to rebalance.Cluster.SetAutoFailover overrides these settings until you next
+	// change them here.
 	AutoFailover AutoFailoverSettings
 	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1,000,000. 0 means 20,000
 	// events, which take about 10 MB.
@@ -170,19 +182,21 @@ type Limits struct {
 	// on the bucket have left unanswered. After that time, the connections of those commands are
 	// closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is how long a rebalance, failover or repair may take to announce its epoch to all
-	// nodes of a bucket. Each such operation gets a higher epoch, and nodes that know it refuse the
-	// commands of earlier operations. Default 30 s.
+	// Prepare is the timeout for the first phase of a rebalance, failover or repair, which fences off
+	// earlier operations on the bucket. The operation sends a new, higher epoch number to all the
+	// bucket's nodes, which from then on refuse commands with a lower one. Default 30 s.
 	//
-	// This phase also closes the connections of any takeovers that an earlier operation has
+	// This phase also closes the connections of any DCP takeovers that an earlier operation has
 	// abandoned. To leave enough time for that, the actual timeout is never less than
 	// [dcp.Limits.PrepareTime].
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
-	// Apply is how long a node may take for one phase of a repair. Default 5 min. Saving the
-	// changes of diverged copies is such a phase. If you set Apply, it limits the total time for
-	// saving. If you leave it at zero, saving only times out after 5 min without progress.
+	// Apply is how long a node may take for one phase of a repair. Default 5 min.
+	//
+	// The default works differently for the phase that backs up diverged copies, whose changes exist
+	// on no other copy. If Apply is zero, that backup may take any time, and only times out after 5
+	// min without progress. If you set Apply, it limits the backup's total time.
 	Apply time.Duration
 	// Ready is how long a node may take to create a bucket and load it. By default there is no
 	// overall limit, and the wait only times out after 60 s without progress.
@@ -211,8 +225,9 @@ type RetryConfig struct {
 	MaxAttempts int
 }
 
-// Compaction says when nodes compact vbucket files. Engines append every change, and most never
-// compact on their own, so the files would grow forever.
+// Compaction says when the manager has nodes compact their vbucket files. The files are
+// append-only, and most KV engines never compact them unless told to, so they would otherwise grow
+// forever.
 type Compaction struct {
 	// Disabled turns compaction off, for when something else compacts the files.
 	Disabled bool
@@ -222,13 +237,13 @@ type Compaction struct {
 	PerNode int
 }
 
-// Management configures the manager's HTTP port for SDK clients, which cluster maps list as "mgmt".
-// Clients use it to check whether the cluster is ready, and some also to follow the map or manage
-// collections. It accepts the same users as the nodes, with the same permissions for collections.
-// It uses TLS if the nodes do.
+// Management configures the HTTP port that the manager serves for SDK clients, known as "mgmt" in
+// cluster maps. Clients use it to check whether the cluster is ready. Some also use it to receive
+// map updates or to manage collections. The port accepts the same users as the nodes, with the same
+// permissions for collections. It uses TLS if the nodes do.
 //
-// Clients reject a map without such a port, so every map lists the manager as an extra
-// node without data.
+// Clients reject a map that has no management port. So every map lists the manager as an extra
+// node, which offers this port and holds no data.
 type Management struct {
 	// Listen is the host:port to listen on. If it is empty, the manager picks a free port on
 	// 127.0.0.1, and prefers the port that it used last time. Clients on other machines can't reach
@@ -238,11 +253,12 @@ type Management struct {
 	// Advertise is the host:port that clients are given, if it differs from Listen. It is required
 	// if Listen is a wildcard address.
 	Advertise string
-	// TLS has the certificate for this port. If it is nil, the port uses the certificate in the TLS
-	// configuration for the nodes, if there is one. The port uses TLS only if the nodes do.
+	// TLS provides the management port's server certificate. If it is nil, the port falls back on the
+	// certificate that the manager uses to connect to the nodes, if there is one. The port only uses
+	// TLS if the nodes do.
 	TLS *tls.Config
-	// Disabled turns the port off. Maps then advertise port 8091 on each node (18091 with TLS), and
-	// another program has to serve that port.
+	// Disabled stops the manager from serving the management port. Cluster maps then point clients at
+	// port 8091 on each node (18091 with TLS), which another program has to serve.
 	Disabled bool
 	// External is the host:port of the management port as it is advertised to clients that use the
 	// nodes' external addresses: see [Node].External. If it is empty, those clients are given the
@@ -270,31 +286,32 @@ func (e *ManagementError) Unwrap() error { return e.Err }
 // MoveLimits say how long each step of a move may go without progress. A zero field
 // means its default.
 type MoveLimits struct {
-	// Backfill is the timeout for a backfill. The producer, which is the node that sends the
-	// documents, reports an estimate of how many items are left, and a status for that estimate.
-	// Any change of the estimate, of its status or of a seqno counts as progress. Default 2 min.
+	// Backfill is how long a backfill may go without progress. Default 2 min.
+	//
+	// The move polls the DCP producer for the number of items left and for the stream's status. A
+	// change in either of those, or in a seqno, counts as progress.
 	Backfill time.Duration
 	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as
 	// progress. Default 2 min.
 	Persistence time.Duration
-	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress.
-	// Default 2 min.
+	// Takeover is how long a DCP takeover may go without progress, that is, without the new active's
+	// seqno advancing. Default 2 min.
 	//
-	// This timeout is a fallback. The DCP replication that carries out the takeover has a stricter
-	// timeout, which usually fires first. That one doesn't help if the replication's response is
-	// lost, or if the old active stays short of memory.
+	// This is only a backstop, because the replication that carries out the takeover has a stricter
+	// timeout of its own. The backstop is needed if the replication's response is lost, or if the old
+	// active stays short of memory.
 	Takeover time.Duration
 	// State is the timeout for changing the state of a copy, for deleting a copy, and for writing a
 	// vbucket's new chain to the store. Default 2 min.
 	State time.Duration
-	// Stream is the timeout for opening or closing a stream. Default 11 min.
+	// Stream is the timeout for opening or closing a DCP stream. Default 11 min.
 	//
-	// The replication has stricter timeouts of its own, which usually fire first. This timeout
-	// covers the cases in which the replication's response is lost, or the node that sends the
-	// stream stays short of memory.
+	// This is only a backstop, because the replication that owns the stream has stricter timeouts of
+	// its own. The backstop is needed if the replication's response is lost, or if the producer stays
+	// short of memory.
 	Stream time.Duration
-	// Missing is how long a move keeps waiting while the producer reports that the move's
-	// connection or stream doesn't exist. Such a report is normal for a moment after connecting.
+	// Missing is how long the DCP producer may keep reporting that a move's connection or stream
+	// doesn't exist, before the move fails. Such a report is normal for a moment after connecting.
 	// Default 10 s.
 	Missing time.Duration
 	// CaughtUp is not a timeout, but a number of items. A backfill counts as done when the new copy

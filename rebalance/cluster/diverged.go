@@ -11,9 +11,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// DivergedCopy is a copy of a vbucket that is not in the vbucket's chain and has changes that the
-// active lacks. Its counts of changes are upper bounds: they count seqnos, and a durable write uses
-// two seqnos.
+// DivergedCopy is a copy of a vbucket that has changes that the active lacks, and is no longer in
+// the vbucket's chain.
+//
+// The numbers in Changes and Missing may be too high. They are computed from seqnos, and a single
+// durable write uses two seqnos.
 type DivergedCopy struct {
 	VB   uint16 `json:"vb"`
 	Node string `json:"node"`
@@ -91,17 +93,17 @@ func (s SavedChanges) String() string {
 	return fmt.Sprintf("%s saved in %s on %s", changes, s.Folder, s.Machine)
 }
 
-// KeptPromotion is a request to make diverged copies active. These are copies outside their
-// vbucket's chain that the janitor has kept instead of deleting them.
+// KeptPromotion is a request to make one node's diverged copies active. A diverged copy is no
+// longer in its vbucket's chain, but was kept because it has changes that the active lacks.
 type KeptPromotion struct {
 	// Node is the node that has the diverged copies.
 	Node string `json:"node"`
-	// VBuckets selects the copies to promote. If it is empty, every diverged copy that is ahead of
-	// its active is promoted. A copy is ahead if the changes that only it has outnumber the changes
-	// that only the active has.
+	// VBuckets selects the copies to promote. If it is empty, each of the node's diverged copies is
+	// compared with its active, and is promoted if it has more changes of its own. For example, a
+	// copy is promoted if it has 10 changes that the active lacks, and lacks only 3 of the active's.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
-	// Confirm must be set, because the promotion hides from clients all changes that only the
-	// current actives have.
+	// Confirm must be set for the promotion to go ahead. It accepts that clients will no longer see
+	// the changes that exist only on the current actives.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
@@ -116,11 +118,11 @@ func (e *PromotionNotConfirmedError) Error() string {
 	return fmt.Sprintf("promoting diverged copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
 }
 
-// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which
-// the node has no diverged copy.
+// NoKeptCopyError means that a [KeptPromotion] found nothing to promote. Either no copy qualified,
+// or the request names a vbucket for which the node has no diverged copy.
 type NoKeptCopyError struct {
 	Bucket, Node string
-	// VBuckets lists the selected vbuckets of which the node has no diverged copy.
+	// VBuckets lists the requested vbuckets for which the node has no diverged copy.
 	VBuckets []uint16
 }
 

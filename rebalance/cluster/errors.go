@@ -92,7 +92,8 @@ func (e *RebalanceError) Unwrap() error { return e.Err }
 // MoveError says which vbucket could not be moved.
 type MoveError struct {
 	VB uint16
-	// From is the old active. To is the new active, or the first new replica if the active stays.
+	// From is the node that had the active before the move, and To is the node that should have it
+	// afterwards. If the move only changes replicas, To is the node of the first new replica.
 	From, To string
 	Step     Step
 	Err      error
@@ -150,8 +151,8 @@ func (e *NodeError) Error() string {
 	return fmt.Sprintf("node %s: %v", e.Node, e.Err)
 }
 
-// namesNode reports whether err's text already names node. Errors of this package declare the node
-// that they name with a namedNode method.
+// namesNode reports whether the error's message already mentions the given node. This package's
+// errors have a namedNode method that returns the node they mention.
 func namesNode(err error, node string) bool {
 	switch e := err.(type) { //nolint:errorlint // a wrapped error's node may not be in the text
 	case *kv.ConnectError:
@@ -205,7 +206,7 @@ func (e *AgentRestartedError) namedNode() string { return e.Node }
 type ReplacedError struct {
 	// Node is the node whose agent has reported that it follows another manager.
 	Node string
-	// Copied means that the other manager works on a copy of this manager's store.
+	// Copied means that the other manager's store is a duplicate of this manager's store.
 	Copied bool
 }
 
@@ -247,15 +248,15 @@ func (e *NodesError) Unwrap() []error {
 	return errs
 }
 
-// EstimateError means that a move has failed because it can't tell how far its backfill has got.
-// The move asks the producer, which sends the documents, for an estimate of the items that are
-// left. The producer has answered with a status that says nothing about progress.
+// EstimateError means that a move failed because it couldn't track its backfill. A move polls the
+// DCP producer for the number of items left. Here the producer replied with a status, such as
+// "stream_does_not_exist", that gives no usable estimate.
 type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
 	Status string
-	// Waited is how long the move waited for the producer to report a different Status. It is 0 if
-	// the move failed at once, because that Status never changes.
+	// Waited is how long the move kept polling in the hope of a usable status. It is 0 if the status
+	// wasn't one that clears up by itself, so that the move failed at once.
 	Waited time.Duration
 }
 
@@ -317,7 +318,8 @@ func (e *Leftovers) Error() string {
 // ErrMoveAborted is the error of a move that was aborted on request.
 var ErrMoveAborted = errors.New("aborted on request")
 
-// Reasons not to abort a move, found in [AbortRefused] by errors.Is.
+// These are the reasons why a request to abort a move can be refused. An [AbortRefused] wraps one
+// of them, so test for them with errors.Is.
 var (
 	// ErrNotMoving means that the vbucket is neither being moved nor waiting for its turn in the
 	// current bucket.
@@ -385,11 +387,13 @@ func Causes(err error) []string {
 	return causes
 }
 
-// coversCauses reports whether err's text makes it pointless to list the errors that err wraps,
-// starting with cause. That is the case if the text doesn't end with the text of cause, but does
-// end with the text of the root cause. err has then reworded the layers in between. For example,
-// "connection refused" is a single cause to a reader, however many errors the standard library
-// wraps it in.
+// coversCauses reports whether err's message already sums up all the errors that it wraps, so that
+// they needn't be listed separately. The second argument is the error that err wraps directly.
+//
+// An ordinary wrapper's message ends with the message of the error that it wraps. A summary instead
+// rewords the layers in between, and only ends with the message of the innermost error. For
+// example, "connection refused" is a single cause to a reader, however many layers the standard
+// library wraps it in.
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false
@@ -483,12 +487,14 @@ func (e *NodeRestartedError) Error() string {
 	return fmt.Sprintf("the engine of node %q was restarted", e.Node)
 }
 
-// LostVBuckets means that a rebalance has refused to move a bucket, because it would have to
-// recreate lost vbuckets as empty ones.
+// LostVBuckets means that a rebalance refused to move a bucket. Some of the bucket's vbuckets have
+// no copy left, and the rebalance would have had to recreate them empty. What to do depends on
+// LostVBuckets.FailedOver:
 //
-// If the field FailedOver lists nodes, those nodes may still have the data. First add them back, or
-// remove them from the cluster to accept the loss. If FailedOver is empty, the rebalance was an
-// automatic one, and an operator has to start a rebalance to accept the loss.
+//   - If it lists nodes, those failed-over nodes may still have the data. Add them back, or remove
+//     them from the cluster to accept the loss.
+//   - If it is empty, the rebalance was an automatic one. To accept the loss, an operator has to
+//     start a rebalance.
 type LostVBuckets struct {
 	Bucket string
 	// VBs lists the lost vbuckets. It is sorted, and never empty.

@@ -49,7 +49,8 @@ type LoggedEvent struct {
 	// Who is the caller that asked for a change, From is where the command came from, and What is
 	// the command. The caller's reason for the change is in the field Reason.
 	Who, From, What string
-	// Role says which connection of a replication crashed first: "consumer" or "producer".
+	// Role is set if a replication has crashed. It says which of the replication's two DCP
+	// connections failed first: "consumer" or "producer".
 	Role string
 }
 
@@ -220,10 +221,10 @@ type (
 	MaintenanceStarted struct{ Maintenance Maintenance }
 	// MaintenanceEnded is published when a maintenance window ends.
 	MaintenanceEnded struct{ At time.Time }
-	// Audit is one entry of the audit log: it describes a command to change something, after that
-	// command has been carried out or refused. The cluster doesn't publish this event itself. If
-	// your program accepts commands for the cluster, it can publish an Audit on the cluster's event
-	// bus to add a command to the event log.
+	// Audit records an administrative command after it has been carried out or refused. The cluster
+	// never publishes this event itself. It is meant for programs that accept commands on the
+	// cluster's behalf: publish an Audit on the cluster's event bus, and the command appears in the
+	// event log.
 	Audit struct {
 		// Who is the caller, From is where the command came from, and What is the command itself.
 		Who, From, What string

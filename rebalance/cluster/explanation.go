@@ -13,9 +13,11 @@ type Explanation struct {
 	VB     uint16 `json:"vb"`
 	// Key is the document key that was asked about. It is empty if the request named a vbucket.
 	Key string `json:"key,omitempty"`
-	// Chain is the vbucket's chain in the map: the active first, "" for a missing copy. Target is
-	// the chain to which a running or unfinished rebalance is moving the vbucket. Target is nil if
-	// it would equal Chain.
+	// Chain lists the nodes that the map assigns to the vbucket. The active comes first, and ""
+	// stands for a missing copy.
+	//
+	// Target is the chain that a running or unfinished rebalance has planned for the vbucket. It is
+	// nil unless it differs from Chain.
 	Chain  vbmap.Chain `json:"chain"`
 	Target vbmap.Chain `json:"target,omitempty"`
 	// Served means that clients can read and write the vbucket: the first node of the chain
@@ -48,8 +50,8 @@ type ExplainedCopy struct {
 	Seqno     uint64 `json:"seqno"`
 	Persisted uint64 `json:"persisted"`
 	Behind    uint64 `json:"behind,omitempty"`
-	// History is the copy's failover log: the branches of history in which its changes were
-	// written, newest first. Copies have the same data in the branches that they share.
+	// History is the copy's failover log, newest entry first. Where two copies have an entry in
+	// common, they have the same data for that part of their history.
 	History []HistoryBranch `json:"history,omitempty"`
 	// Stream is the stream that feeds the copy, or nil if the copy needs none.
 	Stream *ExplainedStream `json:"stream,omitempty"`
@@ -64,8 +66,8 @@ type HistoryBranch struct {
 
 // ExplainedStream is the replication of one copy.
 type ExplainedStream struct {
-	// From is the producer node, or the intended producer if Live is false. In that case, Problem
-	// says why the stream is down, and RetryAt is the time of the next attempt, if known.
+	// From is the node that feeds the copy, or should feed it. If the stream is down, Live is false,
+	// Problem says why, and RetryAt is the time of the next attempt to open it, if known.
 	From    string    `json:"from"`
 	Live    bool      `json:"live"`
 	Problem string    `json:"problem,omitempty"`
@@ -93,8 +95,8 @@ type FindingCode string
 
 // The values of [FindingCode].
 const (
-	// FoundBucketHeld and FoundHeld mean that the manager leaves the whole bucket, or this vbucket,
-	// unchanged, because any change could lose data.
+	// FoundBucketHeld means that the manager won't touch the bucket, because any change could lose
+	// data. FoundHeld means the same for just this vbucket.
 	FoundBucketHeld FindingCode = "bucket_held"
 	FoundHeld       FindingCode = "held"
 	// FoundLost means that the map has no active for the vbucket.

@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// hold is implemented by errors that explain why the manager leaves a vbucket unchanged instead of
-// repairing it. The method cause returns the explanation without the vbucket's number, so that
-// vbuckets with the same problem can be grouped.
+// hold is implemented by errors that explain why the manager declines to repair a vbucket. Its
+// cause method returns the explanation with the vbucket's number left out, so that vbuckets with
+// the same problem can be reported together.
 type hold interface {
 	error
 	cause() string
@@ -39,9 +39,9 @@ func (e *WaitingForNodes) cause() string {
 	return "no answer from " + strings.Join(e.Nodes, ", ")
 }
 
-// UnknownVBucket means that it is not known which copy of a vbucket will end up active. The manager
-// has given up on a takeover, but could not fence it, that is, close its connection. So the
-// takeover may still complete at any moment, and make another copy active.
+// UnknownVBucket means that the manager can't tell which copy of a vbucket will end up active. It
+// abandoned a DCP takeover, but failed to close the takeover's connection. So the takeover may
+// still complete at any moment, and make another copy active.
 type UnknownVBucket struct {
 	VB uint16
 	// Nodes lists the nodes on which the takeover's connection could not be closed, sorted.
@@ -91,8 +91,8 @@ func (e *HistoryNeeded) cause() string {
 type Conflict struct {
 	Bucket string
 	VB     uint16
-	// Copies are the conflicting copies. The copy with the most durable writes comes first. Among
-	// copies that are equal in that, the one with the most writes comes first.
+	// Copies are the conflicting copies, sorted so that the one with the most durable writes comes
+	// first. Ties go to the copy with the most writes overall.
 	Copies []ConflictingCopy
 }
 
@@ -114,8 +114,8 @@ func (e *Conflict) Error() string {
 		e.VB, strings.Join(sides, " against "), strings.Join(ways, ", or "))
 }
 
-// String returns a text such as "n0 (active, seqno 105, history 7@100 3@0)", where branch 7 begins
-// at seqno 100.
+// String returns a text such as "n0 (active, seqno 105, history 7@100 3@0)". The history is the
+// failover log, with each entry written as UUID@seqno.
 func (c ConflictingCopy) String() string {
 	history := fmt.Sprintf(" %x", c.UUID)
 	if len(c.FailoverLog) > 0 {
@@ -141,10 +141,12 @@ func (e *OrphanedData) cause() string {
 	return fmt.Sprintf("its only data is on %s, which is not in its chain", strings.Join(e.Nodes, ", "))
 }
 
-// HalfBuilt means that the only copies left of a vbucket were still receiving their first snapshot.
-// Documents are missing from these copies, and it is impossible to tell which. To accept the loss,
-// fail over the nodes that had the data, with [FailoverRequest].AllowUnsafe set. If those nodes are
-// up again, use rebalance.Cluster.Promote instead.
+// HalfBuilt means that every remaining copy of a vbucket is incomplete, because it never finished
+// receiving its first DCP snapshot. There is no way to tell which documents are missing.
+//
+// To accept the loss, fail over the nodes that had the complete data, with
+// [FailoverRequest].AllowUnsafe set. If those nodes are up again, use rebalance.Cluster.Promote
+// instead.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.
@@ -205,8 +207,9 @@ func KindOfHold(err error) HoldKind {
 	return HeldOther
 }
 
-// DescribeHolds turns the reasons in [JanitorBucketReport].Held or [BucketFailover].Refused into
-// data that can be sent as JSON, sorted by vbucket.
+// DescribeHolds converts errors that explain why vbuckets were left unchanged into a list that can
+// be encoded as JSON, sorted by vbucket. Pass it [JanitorBucketReport].Held or
+// [BucketFailover].Refused.
 func DescribeHolds(reasons map[uint16]error) (held []HeldVBucket) {
 	for _, vb := range slices.Sorted(maps.Keys(reasons)) {
 		err := reasons[vb]

@@ -7,9 +7,9 @@ type NodeMachine struct {
 	// unknown.
 	MemoryBytes    uint64 `json:"memory_bytes"`
 	AvailableBytes uint64 `json:"available_bytes"`
-	// ClockOffset is how far the machine's clock differs from the manager's. It is a lower bound,
-	// because the measurement can't be more precise than the round trip to the agent. It is
-	// positive if the machine's clock is ahead, and negative if it is behind.
+	// ClockOffset is how far the machine's clock is ahead of the manager's; it is negative if the
+	// clock is behind. The measurement is uncertain by the round-trip time to the agent. Of the
+	// possible values, the one closest to zero is reported, so the true offset may be larger.
 	ClockOffset Seconds `json:"clock_offset_s"`
 }
 
@@ -27,14 +27,14 @@ type ConnectionPool struct {
 	Limit uint64 `json:"limit"`
 }
 
-// NodeWarning is something that needs attention on a node that still works.
+// NodeWarning describes a problem that needs attention, although the affected node still works.
 type NodeWarning struct {
-	// Node is the node that the warning is about. It is only empty if the warning concerns the
-	// management port of a manager that has no node on its machine.
+	// Node is the node that the warning is about. A warning about the manager's management port names
+	// the node on the same machine as the manager. Node is only empty if there is no such node.
 	Node string      `json:"node"`
 	Kind WarningKind `json:"kind"`
-	// Subkind distinguishes cases within a Kind, such as [WarningOpenFiles]. It is empty for most
-	// warnings. Since 1.3.
+	// Subkind narrows down Kind. For example, a [WarningConfiguration] may have the subkind
+	// [WarningOpenFiles]. It is empty for most warnings. Since 1.3.
 	Subkind WarningKind `json:"subkind,omitempty"`
 	// Fingerprint is only set for a WarningCertificate. It identifies the certificate, as in
 	// [CertificateExpiry]. Since 1.3.
@@ -67,12 +67,12 @@ const (
 	WarningEngine WarningKind = "engine"
 	// WarningCompaction means that files keep growing, because their compactions fail. Since 1.1.
 	WarningCompaction WarningKind = "compaction"
-	// WarningFile means that the node's engine hasn't finished loading its buckets, and that a
-	// damaged file may be the cause: some of the node's vbucket copies were found unreadable or
-	// wrong earlier. Since 1.1.
+	// WarningFile means that a damaged file may be keeping the node's engine from loading its
+	// buckets. The manager suspects this if loading hasn't finished, and some of the node's vbucket
+	// copies were earlier found to be unreadable or wrong. Since 1.1.
 	WarningFile WarningKind = "file"
-	// WarningConfiguration means that the node's agent or engine has refused its configuration, or
-	// that the engine's limit on open files is too low for that configuration.
+	// WarningConfiguration means that the node's agent or engine has rejected the configuration it
+	// was given, or that the configuration needs more open files than the engine's limit allows.
 	WarningConfiguration WarningKind = "configuration"
 	// WarningOpenFiles is only used as a Subkind. It marks a WarningConfiguration that is about the
 	// limit on open files. Since 1.3.

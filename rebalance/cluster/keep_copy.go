@@ -11,30 +11,34 @@ type CopyChoice struct {
 	Node string `json:"node"`
 	// VBuckets lists the vbuckets to which the choice applies. It must not be empty.
 	VBuckets []uint16 `json:"vbuckets"`
-	// Confirm accepts that the other copies of these vbuckets are deleted, and rebuilt from the
-	// chosen ones.
+	// Confirm must be set for the choice to be carried out. It accepts that the other nodes' copies
+	// of these vbuckets will be deleted, and rebuilt from the chosen copies.
 	Confirm bool `json:"confirm,omitempty"`
-	// AllowLoss accepts two kinds of data loss. First, if a chosen copy has unreadable documents,
-	// those documents are deleted. Second, a copy that is no longer in the vbucket's chain is given
-	// up, even if it may be the one with the correct documents. Since 1.0.
+	// AllowLoss lets the choice go ahead even if it may lose data in one of these ways:
+	//   - The chosen copy has unreadable documents. Those documents are deleted.
+	//   - A copy that has left the vbucket's chain may be the one with the correct documents. That
+	//     copy is abandoned.
+	//
+	// Since 1.0.
 	AllowLoss bool `json:"allow_loss,omitempty"`
 }
 
-// DeletedDocuments describes the unreadable documents that were deleted because of
-// [CopyChoice].AllowLoss. Since 1.1.
+// DeletedDocuments describes documents that were deleted because they couldn't be read from disk.
+// That happens when an operator chooses to keep a damaged copy, and sets [CopyChoice].AllowLoss.
+// Since 1.1.
 type DeletedDocuments struct {
 	Bucket string `json:"bucket"`
 	// Node is the node whose copies were kept, and from which the documents were deleted.
 	Node      string `json:"node"`
 	Documents int    `json:"documents"`
-	// Machine and Folder say where the keys were saved, as in [SavedChanges].
+	// Machine and Folder are the host and the folder in which the keys of the deleted documents were
+	// saved. See [SavedChanges] for which host that is.
 	Machine string `json:"machine"`
 	Folder  string `json:"folder"`
-	// Keys lists the files in Folder that have the keys of the deleted documents. There is one file
-	// for each collection. The map's key is the collection's name, as SCOPE.COLLECTION, and its
-	// value is the path of the file.
+	// Keys maps each collection, named as SCOPE.COLLECTION, to the path of a file in Folder. That
+	// file lists the keys of the documents that were deleted from the collection.
 	Keys map[string]string `json:"keys"`
-	// Copies lists saved copies from which the deleted documents could perhaps be restored, newest
+	// Copies lists backups of vbucket copies that may still contain the deleted documents, newest
 	// first.
 	Copies []SavedChanges `json:"copies,omitempty"`
 	At     time.Time      `json:"at"`
@@ -50,6 +54,6 @@ var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 var ErrChoiceNotConfirmed = errors.New("this needs confirmation")
 
 // ErrNotInSync means that rebalance.Cluster.KeepCopy was refused, because the manager could not
-// confirm that a replica has all the changes of its active. The replica in question may be the copy
-// that was chosen to be kept, or any other replica of the same vbucket.
+// confirm that a replica has caught up with its active. This applies to every replica of the
+// affected vbuckets, not just to the copy that you chose to keep.
 var ErrNotInSync = errors.New("may not be in sync")

@@ -23,10 +23,12 @@ type NodeTakenError struct {
 	// Cluster and UUID identify the cluster that the node belongs to. Cluster is its name, and is
 	// empty if the name is not known.
 	Cluster, UUID string
-	// Left means that the node used to belong to this manager's cluster. The other cluster has
-	// taken the node over, by a recovery or an adoption, and has replaced this cluster.
+	// Left means that the node has left this manager's cluster for the other one. The other cluster
+	// took the node over during a recovery or with rebalance.Cluster.Adopt, and is this cluster's
+	// successor.
 	Left bool `json:",omitempty"`
-	// CouchbaseServer means that Couchbase Server manages the node, which can't be adopted.
+	// CouchbaseServer means that the node is managed by Couchbase Server. Shearpin can't take over
+	// such a node.
 	CouchbaseServer bool `json:",omitempty"`
 }
 
@@ -66,10 +68,10 @@ func (e *SameEngineError) Error() string {
 	return text
 }
 
-// TwoNamesError means that one KV engine is a member of the cluster under several names. The
-// manager leaves the engine alone until you remove all but one of those members, with
-// rebalance.Cluster.RemoveNode. The engine keeps its buckets, which then belong to the remaining
-// member.
+// TwoNamesError means that several members of the cluster have turned out to be the same KV engine.
+// The manager won't touch that engine until you remove all but one of those members with
+// rebalance.Cluster.RemoveNode. No data is deleted: the engine's buckets then belong to the
+// remaining member.
 type TwoNamesError struct {
 	// Nodes are in the order in which they were added.
 	Nodes []string
@@ -83,10 +85,10 @@ func (e *TwoNamesError) Error() string {
 // AnotherManagerError means that another manager replicates the same bucket, so the two keep
 // closing each other's replications.
 type AnotherManagerError struct {
-	// Nodes lists the nodes that have closed a connection from this manager because the other
-	// manager opened one to replace it. It is sorted.
+	// Nodes lists the nodes on which the other manager has displaced one of this manager's DCP
+	// connections, by opening a connection with the same name. It is sorted.
 	Nodes []string
-	// Err is the error of the first connection that was replaced by one of the other manager's.
+	// Err is the error with which the first displaced DCP connection failed.
 	Err error
 }
 
@@ -103,12 +105,14 @@ func (e *AnotherManagerError) Unwrap() error { return e.Err }
 type StoreOlderError struct {
 	Bucket, Node string
 	// Published is the version of the map that the node hands out to clients, and Stored is the
-	// version of the map in the store. The evidence of newer state may also be the node's copy of a
-	// vbucket, rather than its map. Published is then zero, and VB is that vbucket.
+	// version in the store.
+	//
+	// Sometimes it is one of the node's vbucket copies, and not its map, that shows the store to be
+	// outdated. VB is then that vbucket, and Published is zero.
 	Published, Stored store.Version
 	VB                uint16
-	// Rival means that another manager is running and replicating the bucket, which explains why
-	// the nodes have newer state than this manager's store.
+	// Rival means that the newer state comes from another manager, which is still running and
+	// replicating the bucket.
 	Rival bool
 }
 

@@ -21,7 +21,7 @@ type AgentStatus struct {
 // NodeNotReadyError means that a node was not ready in time.
 type NodeNotReadyError struct {
 	Node string
-	// Missing is why the node was not ready at the last check.
+	// Missing is the error from the last readiness check. It says what the node still lacked.
 	Missing error
 }
 
@@ -42,8 +42,8 @@ type Membership string
 const (
 	// Active members may hold data.
 	Active Membership = "active"
-	// FailedOver members get no documents: no map includes them, and no rebalance moves anything to
-	// them until they are added back with rebalance.Cluster.AddBack.
+	// FailedOver members are out of service. They appear in no vbucket map, and a rebalance moves
+	// nothing to them until they are added back with rebalance.Cluster.AddBack.
 	FailedOver Membership = "failed over"
 )
 
@@ -51,8 +51,9 @@ const (
 type Member struct {
 	Node
 	Membership Membership `json:"membership"`
-	// DiscardDiverged means that the node was added back with rebalance.DiscardDiverged and has not
-	// been rebalanced since.
+	// DiscardDiverged means that the next rebalance may delete those of the node's copies that have
+	// writes that their actives lack. It is set by adding the node back with the option
+	// rebalance.DiscardDiverged, and lasts until the node has been rebalanced.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
 }
 
@@ -129,11 +130,12 @@ const (
 	// NodeNoAgent means that the node's agent does not answer, or refuses this manager. The node
 	// counts as up while its engine still talks to other nodes.
 	NodeNoAgent NodeProblem = "no_agent"
-	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends data.
-	// It counts as up.
+	// NodeSlow means that the node is still sending data, but hasn't answered a request for as long
+	// as the timeout [Limits].Frozen. The node counts as up.
 	NodeSlow NodeProblem = "slow"
-	// NodeWarmingUp means that the node is loading a bucket from disk. The node still counts as up
-	// if it is about to join or rejoin the cluster and is serving its other buckets.
+	// NodeWarmingUp means that the node is loading a bucket from disk. Such a node normally counts as
+	// down. The exception is a node that is about to join or rejoin the cluster, and is already
+	// serving its other buckets.
 	NodeWarmingUp NodeProblem = "warming_up"
 	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a
 	// restart, until the manager has created the bucket again.
@@ -245,8 +247,9 @@ type NodeDisk struct {
 	Size uint64 `json:"size_bytes,omitempty"`
 }
 
-// ContestedMember is a member that the manager leaves unchanged until a conflict over its KV engine
-// is resolved. See [Status].Contested.
+// ContestedMember is a member that the manager won't touch, because there is a conflict over its KV
+// engine. For example, the engine may belong to another cluster. [Status].Contested lists the
+// possible conflicts.
 type ContestedMember struct {
 	Node   string `json:"node"`
 	Reason string `json:"reason"`
@@ -267,8 +270,8 @@ type NodeDownError struct {
 	// Problem and Reason are as in the node's [NodeStatus].
 	Problem NodeProblem
 	Reason  string
-	// Err is the error that the operation ran into when it tried to use the node. It is nil if the
-	// operation was refused without being tried. The text of a NodeDownError doesn't include Err.
+	// Err is the error that the operation got from the node. It is nil if the operation was refused
+	// before it tried to use the node. Err is not part of the message that the Error method returns.
 	Err error
 }
 

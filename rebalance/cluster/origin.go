@@ -22,8 +22,8 @@ func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return context.WithValue(ctx, originKey{}, origin)
 }
 
-// OriginOf returns the origin stored in ctx. Any of its fields that are empty are filled in from
-// the arguments who and reason.
+// OriginOf returns the origin that [WithOrigin] has stored in ctx. The other two arguments are
+// defaults, used if the stored Who or Reason is empty.
 func OriginOf(ctx context.Context, who, reason string) Origin {
 	origin, _ := ctx.Value(originKey{}).(Origin)
 	return Origin{Who: cmp.Or(origin.Who, who), Reason: cmp.Or(origin.Reason, reason)}

@@ -31,17 +31,18 @@ type Progress struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Items counts the documents to be copied by all moves planned so far.
 	Items Amount `json:"items"`
-	// Bytes is how much data the moves have transferred so far. The eventual total is unknown,
-	// because engines don't report the size of a vbucket. So Bytes.Total always equals Bytes.Done,
-	// and Bytes.Known is never [Counted].
+	// Bytes measures the data that the moves have transferred so far, in Bytes.Done. There is no way
+	// to know the final total, because engines don't report the size of a vbucket. So Bytes.Total
+	// just repeats Bytes.Done, and Bytes.Known is never [Counted].
 	Bytes Amount `json:"bytes"`
 	// Rate is averaged over the last two minutes, or over the last twenty moves if they
 	// took longer.
 	Rate Rate `json:"rate"`
-	// Remaining is the estimated time until all moves are done. It is the longer of two estimates,
-	// one from the rate of moves and one from the rate of items. It is valid only if RemainingKnown
-	// is set. RemainingKnown is false at the start, during a pause, after two minutes without
-	// progress, and until all buckets are planned.
+	// Remaining is the estimated time until all moves are done. The manager extrapolates from both
+	// the moves per second and the items per second, and reports the longer time.
+	//
+	// Remaining is only valid if RemainingKnown is set. There is no estimate at the start, during a
+	// pause, after two minutes without progress, or while some bucket's moves are still unplanned.
 	Remaining      time.Duration `json:"remaining_ns"`
 	RemainingKnown bool          `json:"remaining_known"`
 	// Throttle is the throttle in effect, or nil if the moves are not throttled.
@@ -119,8 +120,9 @@ type Rate struct {
 type MoveStatus struct {
 	Bucket string `json:"bucket"`
 	VB     uint16 `json:"vb"`
-	// From is the old active, empty if there is none. To is the new active, or the first new
-	// replica if the active stays.
+	// From is the node that had the active before the move, or empty if there was no active. To is
+	// the node that will have it afterwards. If the move only changes replicas, To is the node of the
+	// first new replica.
 	From string `json:"from"`
 	To   string `json:"to"`
 	// Step is the move's current step, empty before the first one. Since is when that step began.
@@ -162,8 +164,11 @@ func (s Stuck) String() string {
 // Step is one stage of a vbucket's move.
 type Step string
 
-// The steps, in order. If the active stays on its node, StepTakeover and StepState are skipped, and
-// StepActivate comes after StepCommit. A vbucket that has no copy yet starts with StepActivate.
+// The steps of a move, in their usual order. There are two exceptions:
+//
+//   - A move that only changes replicas skips StepTakeover and StepState, and runs StepActivate
+//     after StepCommit.
+//   - A move that creates a vbucket from scratch starts at StepActivate.
 const (
 	// StepFiles copies the vbucket's file to new copies, in buckets with [CopyFiles]. The later
 	// steps then have only recent writes to stream.
@@ -174,9 +179,9 @@ const (
 	StepStream Step = "stream"
 	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
-	// StepPersist waits until the new copies have written all of the active's data to disk. The
-	// backfill of the next vbucket normally doesn't start until this step has ended, so that the
-	// disks can keep up. If this vbucket has little data, the next backfill doesn't wait.
+	// StepPersist waits until the new copies have written all of the active's data to disk. To let
+	// the disks keep up, the next vbucket's backfill waits for this step to end, unless the current
+	// vbucket is small.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for a majority of the new chain as well as of the old
 	// chain, so that they are safe in both.
@@ -202,9 +207,9 @@ const (
 	StepOpen Step = "open"
 	// StepDelete deletes the copies that are no longer in any chain.
 	StepDelete Step = "delete"
-	// StepUndoTopology is the first step of aborting a move: durable writes again wait only for the
-	// old chain. It precedes closing the streams, so that no write waits for a copy whose stream is
-	// closed.
+	// StepUndoTopology is the first step of aborting a move. It reverses StepTopology, so that
+	// durable writes only wait for the old chain again. This must happen before the streams to the
+	// new copies are closed, or writes would wait for copies that no longer receive them.
 	StepUndoTopology Step = "undo-topology"
 	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies are
 	// not deleted; the janitor decides what to do with them.

@@ -7,9 +7,11 @@ type Reconciliation struct {
 	Converged bool
 	// Waiting says what the cluster is waiting for, in sentences whose wording may change.
 	Waiting []string
-	// Loss describes the data that may be lost if the cluster proceeds, and names the call with
-	// which you can accept that loss. If an operation was refused, Loss wraps its error, such as an
-	// *[UnsafeFailover]. Don't accept losses automatically: if a node returns with the data, the
-	// cluster proceeds by itself.
+	// Loss is set if the next step could lose data, and so was not taken. It describes the data at
+	// risk, and names the method to call if you accept the loss. If an operation was refused, Loss
+	// wraps that operation's error, such as an *[UnsafeFailover].
+	//
+	// Don't accept losses automatically. A node may yet return with the data, and the cluster then
+	// proceeds by itself.
 	Loss error
 }

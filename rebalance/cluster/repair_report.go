@@ -22,8 +22,8 @@ type JanitorReport struct {
 // JanitorBucketReport says what the janitor did with one bucket, and what it could not do.
 type JanitorBucketReport struct {
 	Name string `json:"name"`
-	// Epoch is the number under which the run made its changes, so that nodes could refuse the
-	// commands of earlier operations. It is 0 if nothing had to change.
+	// Epoch is the fencing number that this janitor run sent with its commands. A node that has seen
+	// it refuses the commands of earlier operations. It is 0 if nothing had to change.
 	Epoch uint64 `json:"epoch"`
 	// Chains, States, Deletions and Streams count the janitor's changes: the chains that it changed
 	// in the map, the copies whose state it set, the copies that it deleted, and the streams that
@@ -90,9 +90,9 @@ func (e *JanitorError) Unwrap() []error { return e.Errs }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
-	// Nodes are the nodes to fail over. Include every node that does not answer. If you leave such
-	// a node out, the manager can't tell whether it has more data than the other remaining nodes,
-	// so the failover skips the vbuckets for which that matters.
+	// Nodes are the nodes to fail over. Include every node that doesn't respond. An unresponsive node
+	// that stays in the cluster might have the most up-to-date copy of a vbucket. The manager can't
+	// check that, so the failover skips any vbucket whose outcome depends on it.
 	Nodes []string `json:"nodes"`
 	// AllowUnsafe accepts data loss. The failover then goes ahead even if a vbucket has no copy on
 	// another node, has only copies that may be incomplete, or has surviving copies that conflict.
@@ -101,12 +101,13 @@ type FailoverRequest struct {
 	// see [WithOrigin].
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Force fails over working nodes even if the nodes that would take over are full
-	// and refuse writes.
+	// Force allows failing over nodes that still work, even if the nodes that would take over are out
+	// of memory or disk space, and so refuse writes.
 	Force bool `json:"force,omitempty"`
-	// RiskDurable accepts a smaller risk than AllowUnsafe: that the latest durable writes exist
-	// only on the nodes being failed over. That is possible if those nodes form a majority of a
-	// vbucket's chain. Each vbucket still needs a remaining copy that is in sync.
+	// RiskDurable is a milder form of AllowUnsafe. It allows the failover even if the latest durable
+	// writes may be lost. That can happen if the nodes being failed over form a majority of a
+	// vbucket's chain, because they may have acknowledged a write that no other copy has yet. Every
+	// vbucket must still be left with a copy that is in sync.
 	RiskDurable bool `json:"risk_durable,omitempty"`
 }
 
@@ -122,9 +123,9 @@ type FailoverReport struct {
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
-	// Warning has a line for each bucket that is left with too few copies, and says which writes
-	// will fail. It is only set in a report that is returned directly to the caller who asked for
-	// the failover, or for a check of it. Since 0.9.
+	// Warning has a line for each bucket that is left with too few copies, saying which writes will
+	// fail. It is only set in the report that is returned to the caller of a failover or of its dry
+	// run, not in reports obtained in other ways. Since 0.9.
 	Warning string `json:"warning,omitempty"`
 	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
 	// Cause is the text of Err, one entry per wrapped error.
@@ -155,30 +156,30 @@ type BucketFailover struct {
 	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with
 	// their data is added back, or a rebalance recreates them empty.
 	Lost []uint16 `json:"lost,omitempty"`
-	// Overruled lists the vbuckets whose surviving copies conflict, and for which the request
-	// allowed the failover to choose one copy. It maps each of them to the node whose copy was made
-	// active. The other copies keep their data.
+	// Overruled maps each vbucket whose surviving copies were in conflict to the node whose copy was
+	// made active. The failover only makes that choice if the request allows it. The other copies
+	// keep their data.
 	Overruled map[uint16]string `json:"overruled,omitempty"`
-	// HalfBuilt lists the vbuckets that had only an incomplete copy left, with the node of that
-	// copy. Because the request allowed it, the copy was made active although documents are missing
-	// from it.
+	// HalfBuilt maps each vbucket whose only surviving copy was incomplete to the node with that
+	// copy. The request allowed the loss, so the copy was made active although it lacks documents.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
-	// InDoubt lists the vbuckets whose new active may have wrong data, sorted. Such an active is
-	// unreadable, or differs from another copy that may be the correct one. The failover prefers a
-	// copy without these problems, but only if that copy is just as certain to have all durable
-	// writes. Since 1.0.
+	// InDoubt lists the vbuckets whose new active may have wrong data, sorted. Either that copy is
+	// unreadable, or it differs from another copy that may be the correct one.
+	//
+	// The failover avoids promoting such a copy if it can. But it won't pick another copy that is
+	// less certain to have all durable writes. Since 1.0.
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Losses are changes that may have been lost in the failover. The request had
 	// accepted that risk.
 	Losses []PossibleLoss `json:"losses,omitempty"`
-	// Refused says why a vbucket was left as it was: *[WaitingForNodes], *[UnknownVBucket],
-	// *[Conflict], *[OrphanedData], *[HalfBuilt], *[IncompleteCopies] or *[StillReplicating]. The
-	// failed-over node stays in the chain of such a vbucket.
+	// Refused maps each vbucket that could not be failed over to the reason: *[WaitingForNodes],
+	// *[UnknownVBucket], *[Conflict], *[OrphanedData], *[HalfBuilt], *[IncompleteCopies] or
+	// *[StillReplicating]. The chain of such a vbucket still includes the failed-over node.
 	Refused map[uint16]error `json:"-"`
-	// Errs are failures of individual nodes and steps. The janitor completes what they left undone.
+	// Errs lists the errors from individual nodes and steps of the failover. The janitor later
+	// finishes the work that failed.
 	Errs []error `json:"-"`
-	// Reasons has the errors of the field Refused as text, and Problems has those of the field
-	// Errs.
+	// Reasons and Problems are the text forms of Refused and Errs, respectively, for use in JSON.
 	Reasons  map[uint16]string `json:"refused,omitempty"`
 	Problems []string          `json:"problems,omitempty"`
 }
@@ -214,10 +215,10 @@ type UnsafeFailover struct {
 	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack
 	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
-	// HandedOver lists, by bucket, the nodes that may still have outdated copies of the vbuckets in
-	// Lost. These nodes handed their actives over before a clean stop, so their copies lack all
-	// later writes. If the failover goes ahead, the vbuckets fall back to those outdated copies
-	// when the nodes return.
+	// HandedOver lists, by bucket, the nodes that may still have old copies of the vbuckets that
+	// would be lost. These nodes moved their actives to other nodes and then shut down cleanly, so
+	// their copies lack every write since then. If the failover goes ahead, the vbuckets fall back to
+	// those old copies when the nodes return.
 	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
@@ -248,33 +249,36 @@ func (e *UnsafeFailover) Losses() string {
 // PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their
 // copies has those changes.
 type PossibleLoss struct {
-	// Since is the earliest time at which a missing change may have been made. It is [Unwatched]
-	// (the Unix epoch) if that time is unknown.
+	// Since is the start of the period from which changes may be missing. It is [Unwatched] (the Unix
+	// epoch) if the start is unknown.
 	//
-	// Earlier releases may report a loss with the zero time here. The missing changes are then
-	// those from just before the copies were lost, or from the time since the copies were cut off.
+	// In a loss reported by an earlier release, Since may be the zero time. The changes at risk are
+	// then those made just before the copies were lost, or after they were cut off.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed. It is zero if the loss hasn't happened yet, as in the
 	// error of a failover that was refused.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that the vbuckets would keep a copy that is in sync, so that only the latest
-	// durable writes are at risk. Those writes are at risk because the copies being failed over
-	// form a majority of the chain, and so could acknowledge a write before the remaining copy had
-	// it. [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set for a loss that
-	// hasn't happened yet.
+	// InSync means that only the latest durable writes are at risk, because each vbucket would keep a
+	// copy that is in sync. Even that copy may lack a durable write: the copies being failed over
+	// form a majority of the chain, so they can acknowledge a write without it. To accept this risk,
+	// set [FailoverRequest.RiskDurable].
+	//
+	// InSync is only set if the loss is a prediction, not once it has happened.
 	InSync bool `json:"in_sync,omitempty"`
-	// Reason explains why changes may be lost, if the map alone doesn't show that. Otherwise it is
-	// empty. For example, the active may still count acknowledgements from copies that have left
-	// its chain, so a durable write may be missing from the replicas that the map lists.
+	// Reason explains the loss in cases where the vbucket map suggests that nothing should be
+	// missing. Otherwise it is empty. For example, an active may still count acknowledgements from
+	// copies that have left its chain. It can then commit a durable write that hasn't reached the
+	// replicas in the map.
 	Reason string `json:"reason,omitempty"`
 	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were
 	// recreated empty.
 	Emptied bool `json:"emptied,omitempty"`
 }
 
-// Unwatched is the value of [PossibleLoss].Since if it is not known when the missing changes began.
+// Unwatched is a placeholder time, the Unix epoch. As [PossibleLoss].Since, it means that nobody
+// knows how far back the lost changes go.
 var Unwatched = time.Unix(0, 0).UTC()
 
 // String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21
@@ -315,10 +319,10 @@ func vbucketList(vbs []uint16) string {
 	return fmt.Sprintf("%d vbuckets (%s)", len(vbs), strings.Join(ranges, ", "))
 }
 
-// StillServing means that a failover was refused, with nothing changed, because some of the nodes
-// still serve clients and cannot be told to stop. Their agents do not answer, but their engines
-// still talk to other nodes. Anything that clients wrote to these nodes after a failover would be
-// lost.
+// StillServing means that a failover was refused, because some of the nodes to be failed over are
+// still serving clients, and the manager can't make them stop. Their agents don't respond, but
+// their engines are still talking to other nodes. After a failover, clients could go on writing to
+// these nodes, and those writes would be lost. Nothing has been changed.
 type StillServing struct{ Nodes []string }
 
 func (e *StillServing) Error() string {
@@ -327,8 +331,9 @@ func (e *StillServing) Error() string {
 		"start the agent, or stop the engine", strings.Join(e.Nodes, ", "))
 }
 
-// StillReplicating means that a copy was not promoted because its stream from a failed-over node
-// could not be ended, so the copy may still change.
+// StillReplicating means that a failover did not promote a replica, because it couldn't close the
+// replica's DCP stream from the failed-over node. While that stream is open, the replica's data may
+// still change.
 type StillReplicating struct {
 	VB                 uint16
 	Producer, Consumer string

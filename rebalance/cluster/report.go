@@ -94,8 +94,9 @@ type Report struct {
 	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It
 	// is the ID of the rebalance that failed first.
 	RetryOf string `json:"retry_of,omitempty"`
-	// Failover is the report of the failover that ends a graceful failover. It is nil if the
-	// rebalance did not get that far.
+	// Failover is only set for a graceful failover, which first moves the actives away and then fails
+	// the nodes over. It is the report of that second part, and is nil if the run did not get that
+	// far.
 	Failover *FailoverReport `json:"failover,omitempty"`
 }
 
@@ -123,12 +124,14 @@ type BucketReport struct {
 	Took         Seconds   `json:"took_s"`
 	// Nodes maps each node to the fraction, from 0 to 1, of that node's moves that were completed.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
-	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
+	// Discarded lists the copies that were deleted although they had changes that their actives lack.
+	// A rebalance only does that if the node was added back with rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
-	// Evicts is only set if the bucket is a cache (see [AutoDelete]). It estimates how many
-	// documents the bucket has to evict to make room for the new copies. It is a forecast from
-	// before the moves, and not a count. A count at the end of the rebalance would be too low,
-	// because engines go on evicting afterwards. Since 0.8.
+	// Evicts estimates how many documents the bucket has to delete to make room for the new copies.
+	// It is only set for an ephemeral bucket with the [AutoDelete] policy.
+	//
+	// The estimate is made before the moves start. Counting the evictions when the rebalance ends
+	// would miss some, because engines go on evicting afterwards. Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
@@ -140,13 +143,13 @@ type BucketReport struct {
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Steps summarises the duration of each step across all moves, including unfinished moves.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`
-	// Move summarises how long a whole move took, over all the moves that were completed.
+	// Move summarises the total durations of the completed moves.
 	Move StepSummary `json:"move"`
 	// Items counts the documents that the rebalance has to copy to build this bucket's new copies.
 	// Items.Known says whether that count is available and complete.
 	Items Amount `json:"items"`
-	// VBuckets are the moves that were started. If the rebalance has very many moves in total, only
-	// the failed and the slowest ones are listed; Omitted counts the rest.
+	// VBuckets has a report for each move that was started. In a very large rebalance, it only has
+	// the failed and the slowest moves, and Omitted is the number of moves left out.
 	VBuckets []VBucketReport `json:"vbuckets,omitempty"`
 	Omitted  int             `json:"omitted,omitempty"`
 }
@@ -189,7 +192,8 @@ type VBucketReport struct {
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
 	Took    Seconds   `json:"took_s"`
-	// Steps are in order. An unfinished move's last step lasts until the end of the report.
+	// Steps lists the move's steps in order. If the move hadn't finished, its last step is timed up
+	// to the moment when the report was made.
 	Steps []StepTime `json:"steps"`
 	// Copies has an entry for each node that received the vbucket's documents.
 	Copies []CopyReport `json:"copies,omitempty"`
@@ -208,11 +212,12 @@ type StepTime struct {
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
-	// By is how the copy was built. It is empty if the node already had a copy, or if the move
-	// ended while files were being copied.
+	// By is the method by which the copy was built. It is empty if the node already had a copy, or if
+	// the move ended in the middle of a file transfer.
 	By CopyMethod `json:"by,omitempty"`
 	// Bytes is the size of the files, if the copy was built from files.
 	Bytes uint64 `json:"bytes,omitempty"`
-	// NoFiles says why DCP was used although the bucket is set to [CopyFiles].
+	// NoFiles is set if the bucket is configured with [CopyFiles], but this copy was built over DCP
+	// instead. It gives the reason.
 	NoFiles string `json:"no_files,omitempty"`
 }

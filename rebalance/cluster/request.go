@@ -7,12 +7,12 @@ type Request struct {
 	Keep []string
 	// Buckets lists the buckets to rebalance, in that order. Empty means all.
 	Buckets []string
-	// Plan is a plan from rebalance.Cluster.Plan, which the rebalance is to execute exactly. If it
-	// is set, Keep, Remove and Buckets must be empty.
+	// Plan, if set, makes the rebalance carry out exactly the moves that rebalance.Cluster.Plan has
+	// computed. Request.Keep, Request.Remove and Request.Buckets must then be empty.
 	//
-	// If a node, bucket or map has changed since the plan was made, the error is a
-	// *[PlanChangedError]. The rebalance is then either refused, or fails before the first move of
-	// the affected bucket.
+	// If a node, bucket or map has changed since the plan was made, the rebalance fails with a
+	// *[PlanChangedError]. It does so either at once, or before the first move in the affected
+	// bucket.
 	Plan *Plan
 	// Who and Reason say who asked for the rebalance, and why, unless the context overrides them:
 	// see [WithOrigin].
@@ -26,14 +26,18 @@ type Request struct {
 	// A node that still holds a bucket that was not part of the rebalance simply stays in the
 	// cluster. If a node can't be removed for any other reason, the rebalance fails.
 	Remove []string
-	// RebuildOnly limits the rebalance to building the missing replicas. It builds them on the
-	// nodes that already have copies of each bucket. The disks of all those nodes share the work,
-	// so after a failover, durable writes work again sooner than if one new node had to receive
-	// everything. The buckets with the least work go first. Keep, Remove and Plan must be empty.
+	// RebuildOnly makes the rebalance build the missing replicas, and do nothing else. Request.Keep,
+	// Request.Remove and Request.Plan must be empty.
+	//
+	// Use it to get durable writes working again quickly after a failover. The new replicas are
+	// spread over the nodes that already hold the bucket, so many disks share the work. That is
+	// faster than copying everything to one new node. The buckets with the least work go first.
 	RebuildOnly bool
-	// AllowExpiry accepts that the moves make documents expire early. That happens in a bucket
-	// whose default collection has a higher maximum TTL than the bucket itself, because new copies
-	// apply the bucket's limit to that collection's older documents. Without AllowExpiry, a
-	// rebalance of such a bucket fails with [ErrExpiryNotConfirmed].
+	// AllowExpiry lets the rebalance go ahead even if it makes documents expire early. Without it,
+	// such a rebalance fails with [ErrExpiryNotConfirmed].
+	//
+	// The risk arises if a bucket's default collection has a higher maximum TTL than the bucket
+	// itself. A newly built copy applies the bucket's lower limit to that collection's older
+	// documents.
 	AllowExpiry bool
 }

@@ -20,8 +20,8 @@ type NodeRoom struct {
 	// means nothing if the verdict is [RoomUnknown].
 	Needs uint64 `json:"needs_bytes"`
 	Left  uint64 `json:"left_bytes"`
-	// Evicts estimates how many documents a cache bucket will lose to make room on this
-	// node. Since 0.8.
+	// Evicts estimates how many documents this node will delete to make room for the new copies. It
+	// only applies to ephemeral buckets with the [AutoDelete] policy. Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 }
 

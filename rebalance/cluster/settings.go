@@ -127,11 +127,11 @@ type BucketEdit struct {
 	// Compaction replaces the bucket's own compaction settings. A zero BucketCompaction selects the
 	// cluster's settings.
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
-	// Copy is how later rebalances build new copies.
+	// Copy sets the method by which future rebalances build new copies of vbuckets.
 	Copy *CopyMethod `json:"copy,omitempty"`
-	// Eviction is only for a bucket whose engines disagree about the eviction policy, while the
-	// store has not recorded one yet. It says which of their policies is the right one. It can't be
-	// used to change a bucket's policy.
+	// Eviction settles a disagreement between engines; it can't change a bucket's eviction policy. If
+	// the engines run the bucket with different policies, and the store hasn't recorded one yet, set
+	// Eviction to the policy that is correct.
 	Eviction Eviction `json:"eviction,omitempty"`
 
 	BucketSettings
@@ -167,15 +167,17 @@ type BucketChange struct {
 	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving lists the nodes in Waiting that may still be serving clients from their unflushed
-	// data. Such a node may be running, and merely cut off from the manager. When the manager
-	// reaches it again, the delayed flush also erases the writes that the node has acknowledged in
-	// the meantime. The manager reports those writes in [BucketStatus].Losses.
+	// Serving lists the nodes that missed a flush, and may still be serving the old documents to
+	// clients. It is a subset of Waiting. Such a node may be running, and merely cut off from the
+	// manager.
+	//
+	// The node is flushed when the manager reaches it again. That also erases any writes that it has
+	// acknowledged in the meantime, which are then reported in [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
-	// Limits has warnings about the consequences of the change. They cover the restrictions that
-	// follow from a new number of replicas, as in [BucketStatus].Limits, and a new quota that is
-	// too low for the bucket's data on some node. If the maximum TTL was raised, one warning says
-	// that existing documents still expire by the old limit.
+	// Limits has warnings about the consequences of the change, such as:
+	//   - restrictions that follow from a new number of replicas, as in [BucketStatus].Limits;
+	//   - a new quota that is too low for the bucket's data on some node;
+	//   - after the maximum TTL was raised, that existing documents still expire by the old limit.
 	Limits []string `json:"limits,omitempty"`
 }
 
@@ -214,7 +216,8 @@ func (c BucketCompaction) String() string {
 type Verification string
 
 const (
-	// VerifyNothing trusts the streams. This is the default.
+	// VerifyNothing makes no comparison, and trusts DCP to have built a correct copy. This is the
+	// default.
 	VerifyNothing Verification = ""
 	// VerifySeqnos checks that the new copy and the active agree on their history branch and seqno.
 	VerifySeqnos Verification = "seqnos"

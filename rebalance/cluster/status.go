@@ -15,25 +15,29 @@ type Status struct {
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	// AutoFailover is nil if automatic failover is off.
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
-	// Returns lists the failed-over nodes that will be added back automatically.
+	// Returns lists the failed-over nodes that the manager plans to add back to the cluster
+	// automatically.
 	Returns []Return `json:"returns,omitempty"`
-	// Failbacks names the nodes that will get their actives back automatically. These nodes were
-	// not failed over, but their actives have moved to other nodes, after a crash or during a
-	// handover that was interrupted.
+	// Failbacks lists the nodes to which the manager will automatically move active vbuckets back.
+	// These nodes were never failed over. They lost their actives to other nodes after a crash, or in
+	// an interrupted handover, which moves a node's actives away before a planned shutdown.
 	Failbacks []string `json:"failbacks,omitempty"`
 	// Stopping names the nodes that have announced a clean stop of their engine. A node is listed
 	// until it has handed its actives over, or has stopped.
 	Stopping []string `json:"stopping,omitempty"`
 
-	// Incidents lists the last day's automatic failovers, including those that the manager refused
-	// to carry out, newest first. An older incident is listed too if it still needs an operator's
-	// action. The planned failover of a handover is only listed if it needs such action.
+	// Incidents lists the automatic failovers of the last day, newest first, including those that the
+	// manager refused to carry out. Older ones stay listed while they need an operator's attention.
+	//
+	// A node may also be failed over as part of a planned shutdown. That is only listed if it needs
+	// an operator's attention.
 	Incidents []Incident `json:"incidents,omitempty"`
 
-	// Saved says where the changes of diverged copies were saved in the last week, newest first.
+	// Saved lists the last week's backups of diverged copies, newest first. Such a backup is made
+	// before a copy is deleted, to preserve the changes that no other copy has.
 	Saved []SavedChanges `json:"saved,omitempty"`
-	// Deleted lists the unreadable documents that operators gave up in the last week, newest first.
-	// Since 1.1.
+	// Deleted lists the documents that were deleted in the last week because they couldn't be read
+	// from disk, newest first. An operator has to allow that with [CopyChoice].AllowLoss. Since 1.1.
 	Deleted []DeletedDocuments `json:"deleted,omitempty"`
 
 	// Restoring is set while the restore of a whole cluster from a backup is unfinished. It is
@@ -66,20 +70,21 @@ type Status struct {
 	// the nodes are up. These problems keep the cluster from being [Healthy], but they neither
 	// cause nor prevent a failover or a rebalance. Since 1.3.
 	ClientProblems []HealthProblem `json:"client_problems,omitempty"`
-	// Contested lists the members that the manager leaves unchanged, because of a conflict over
-	// their KV engines. There are three kinds of conflict. The engine may belong to another
-	// cluster. It may be a member under two names. Or it may have served a bucket without a
-	// manager, and so have documents of its own in that bucket.
+	// Contested lists the members that the manager won't touch, because the member's KV engine:
+	//   - belongs to another cluster;
+	//   - is also a member under another name; or
+	//   - has documents of its own in a bucket, from a time when it ran without a manager.
 	Contested []ContestedMember `json:"contested,omitempty"`
 	// UsersBehind lists the nodes that have not confirmed the latest change to the users, as in
 	// [Users].Behind.
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing lists the flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// Advice says what an operator should do next. While any nodes are full or not running, the
-	// advice deals with those nodes. Once all nodes are running, it deals with failed-over nodes,
-	// and with replicas that are missing or lagging. Each entry is one action. Some entries may be
+	// Advice says what an operator should do next, one action per entry. Some entries may be
 	// alternatives, of which only one is needed.
+	//
+	// Nodes that are not running, or are out of memory or disk space, are dealt with first. Advice on
+	// failed-over nodes and on missing or lagging replicas follows once all nodes are running.
 	Advice []Remedy `json:"advice,omitempty"`
 	// Unsafe is set if failing over the nodes that are down would lose data. It names those nodes,
 	// and describes the data. It lists all affected vbuckets, whereas Advice may name only the
@@ -98,8 +103,9 @@ type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Nodes   []string `json:"nodes"`
-	// Serving is only set for a flush. It lists those of Nodes that may merely be cut off from the
-	// manager, and so may still be serving clients: see [BucketChange].Serving.
+	// Serving lists the nodes that missed a flush, and may still be serving the old documents because
+	// they are only cut off from the manager. It is a subset of Nodes, and is empty if the bucket was
+	// deleted. See [BucketChange].Serving.
 	Serving []string `json:"serving,omitempty"`
 }
 
@@ -141,9 +147,9 @@ type BucketStatus struct {
 	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
 	// Since 1.3.
 	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
-	// OutOfMemory lists the nodes that count as full because this bucket has run out of memory on
-	// them. It leaves out nodes that are also full for another reason, such as their disk. Since
-	// 1.3.
+	// OutOfMemory lists the nodes that are reported as [NodeFull] only because this bucket has run
+	// out of memory on them. A node isn't listed if there is another cause as well, such as a full
+	// disk. Since 1.3.
 	OutOfMemory []string `json:"out_of_memory,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
@@ -151,25 +157,26 @@ type BucketStatus struct {
 	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but
 	// was not deleted because it has data that the active lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// KeptChanges says how far the copies in Kept have diverged. For each copy, it counts the
-	// changes that only the copy has, and those that only its active has.
+	// KeptChanges has an entry for each diverged copy in BucketStatus.Kept. The entry says how many
+	// of the copy's changes the active lacks, and how many of the active's changes the copy lacks.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses lists the possible losses of acknowledged changes from the last few days. If vbuckets
 	// had to be recreated empty, that loss stays listed until an operator acknowledges it.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
-	// Comparison is the state of the background comparison of the bucket's copies. It also lists
-	// the copies that are known to differ or to be unreadable. It is nil if no such copies are
-	// known and the bucket isn't being compared. A bucket isn't compared if it has no replicas, or
-	// if the background comparison is off.
+	// Comparison has the state of the background check that compares the bucket's copies with each
+	// other, and lists the copies that are known to differ or to be unreadable.
+	//
+	// It is nil if there is nothing to report: no such copies are known, and the check is turned off
+	// or the bucket has no replicas.
 	Comparison *Comparison `json:"comparison,omitempty"`
 }
 
 // MapSummary sums up a map.
 type MapSummary struct {
-	// Epoch is a number that grows with each rebalance, failover or repair that changes the bucket.
-	// Commands that carry a lower epoch are refused.
+	// Epoch is the bucket's fencing number. It goes up with each rebalance, failover or repair that
+	// changes the bucket. Commands from earlier operations carry a lower epoch, and are refused.
 	Epoch uint64 `json:"epoch"`
 	// Nodes counts the copies on each node.
 	Nodes map[string]CopyCount `json:"nodes"`
@@ -177,24 +184,26 @@ type MapSummary struct {
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
 	// Dead counts the vbuckets whose active copy doesn't serve clients, although its engine is
-	// running. That has two possible causes. The engine may not have loaded the bucket yet. Or the
-	// manager may be keeping the copy offline while it waits for another node, which is down, to
-	// return or to be failed over.
+	// running. There are two possible causes:
+	//   - The engine hasn't loaded the bucket yet.
+	//   - Another node is down, and the manager keeps the copy offline until that node returns or is
+	//     failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// AwaitingDisk maps each node to the number of vbuckets whose durable writes are waiting for
-	// that node's disk. Such a vbucket acknowledges no durable writes until the node has written
-	// its replica to disk. That is normal for a moment after a backfill.
+	// AwaitingDisk counts, by node, the vbuckets that can't acknowledge durable writes until that
+	// node has written its replica to disk. This is normal for a moment after a backfill.
 	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
-	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or
-	// has not recently been confirmed to keep up with its active. The copies are polled every 2 s.
+	// OutOfSync counts the vbuckets that have a running replica that isn't known to be in sync.
+	// Either the replica may lack acknowledged changes, or no recent poll has confirmed that it keeps
+	// up with its active. The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is
 	// running, it counts the vbuckets that a rebalance of all nodes would move.
 	Moving int `json:"moving"`
-	// Planning means that the manager is still computing the field Moving, which is 0 meanwhile.
+	// Planning means that the manager is still working out how many vbuckets would move. Until it has
+	// finished, MapSummary.Moving is 0.
 	Planning bool `json:"planning,omitempty"`
 }
 
@@ -209,12 +218,13 @@ type HeldVBucket struct {
 	VB     uint16   `json:"vb"`
 	Kind   HoldKind `json:"kind"`
 	Reason string   `json:"reason"`
-	// Cause is the text of Reason without the vbucket's number, so that vbuckets can be grouped by
-	// cause. It is empty if the reason is specific to this vbucket.
+	// Cause is the same explanation as Reason, but with the vbucket's number left out, so that
+	// vbuckets with the same problem can be grouped. It is empty if the explanation only fits this
+	// vbucket.
 	Cause string `json:"cause,omitempty"`
-	// Node is a node that the janitor is waiting for before it can repair the vbucket. If the
-	// janitor is waiting for several nodes, one that is down is preferred. This field is only set
-	// in a [Status]. Since 1.3.
+	// Node names a node that the janitor must hear from before it can repair the vbucket. If there
+	// are several, it names one that is down, if possible. It is only filled in when the HeldVBucket
+	// is part of a [Status]. Since 1.3.
 	Node string `json:"node,omitempty"`
 }
 
@@ -227,8 +237,8 @@ type ReplicationRecord struct {
 	// that sends it is in Status.Producer.
 	Bucket, Consumer string
 	Status           dcp.ReplicationStatus
-	// Flight has the last control messages on the replication's connections, as in
-	// [dcp.Manager.Flight]. It is empty while the connections are down.
+	// Flight is the replication's flight recorder: the most recent DCP control messages on its
+	// connections. See [dcp.Manager.Flight]. It is empty while the connections are down.
 	Flight []dcp.FlightEvent
 	// Err is why other fields are missing or incomplete.
 	Err error
@@ -268,28 +278,30 @@ type PendingRetry struct {
 	At time.Time `json:"at"`
 	// RetryAfter is the time left until the next retry starts.
 	RetryAfter Seconds `json:"retry_after_secs"`
-	// Keep and Buckets are the fields of those names in the failed rebalance's [Request]. If it was
-	// a graceful failover, Nodes lists the nodes to fail over.
+	// Keep, Buckets and Nodes are the arguments of the failed operation. Keep and Buckets come from
+	// the rebalance's [Request]. For a graceful failover, Nodes lists the nodes to fail over.
 	Keep    []string `json:"keep,omitempty"`
 	Buckets []string `json:"buckets,omitempty"`
 	Nodes   []string `json:"nodes,omitempty"`
 }
 
-// Replacement records that an operator is replacing or retiring machines, which takes a series of
-// commands. Between two of those commands, the cluster can look as if it could spare a machine
-// although it can't. So no machine gets permission to stop while a replacement is unfinished.
+// Replacement records that an operator is in the middle of replacing or retiring machines.
+//
+// Before a machine shuts down, it can ask the manager whether the cluster can spare it. During a
+// replacement, the answer is always no. A replacement takes a series of commands, and between two
+// of them the cluster can look safer than it is.
 type Replacement struct {
 	// Unfinished means that a replacement of machines has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 
 // RollingRestart records that a program is restarting all engines, one after another. The manager
-// doesn't carry out the restart itself, but the record changes how it treats machines that want to
-// stop.
+// doesn't carry out the restart. It uses the record to keep other machines from shutting down at
+// the same time. While the restart is unfinished:
 //
-// While the rolling restart is unfinished, no machine gets permission to stop. A node's handover
-// also has to wait during that time if the rolling restart has taken a node out of the map, or if
-// an operator's rebalance is running.
+//   - A machine that asks the manager for permission to shut down doesn't get it.
+//   - A node that wants to move its actives away before it stops may have to wait. It waits while
+//     the restart has a node out of the map, or while an operator's rebalance is running.
 type RollingRestart struct {
 	// Unfinished means that a rolling restart has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`
@@ -301,7 +313,7 @@ type RollingRestart struct {
 	// InPlace means that the nodes are restarted without being failed over first, so they stay in
 	// the map.
 	InPlace bool `json:"in_place,omitempty"`
-	// Node is the node whose failover the rolling restart has started most recently. It is empty if
-	// there is none. Since 1.3.
+	// Node is the last node that the rolling restart began to fail over, or empty if there is none.
+	// Since 1.3.
 	Node string `json:"node,omitempty"`
 }

@@ -8,9 +8,9 @@ import (
 type VerifyRequest struct {
 	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
-	// Documents also compares each document: its key, seqno, CAS, flags and expiry. For that, the
-	// nodes read all copies, two vbuckets at a time. If a value is resident in memory, the node
-	// takes it from there, so damage to that value on disk goes unnoticed.
+	// Documents extends the comparison to every document's key, seqno, CAS, flags and expiry. This
+	// makes the nodes read all copies, two vbuckets at a time. Values that are cached in memory
+	// aren't read from disk, so damage to them on disk goes unnoticed.
 	Documents bool
 	// Values compares the values of the documents too. For that, the nodes have to send all values.
 	Values bool
@@ -54,8 +54,8 @@ type ReplicaDifference struct {
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
-	// Documents is how many documents were found to differ. The true number may be higher.
-	// Since 0.9.
+	// Keep recommends whose copy of the vbucket to keep: it names the node with the best copy. It is
+	// empty if that is not known. Since 0.9.
 	Documents int `json:"documents,omitempty"`
 	// Keep is the node with the vbucket's best copy, or empty if that is not known. Since 0.9.
 	Keep string `json:"keep,omitempty"`
@@ -90,9 +90,9 @@ const (
 	NotCompared DifferenceKind = "not_compared"
 )
 
-// Comparison is the state of the background comparison of a bucket's copies: see
-// [Config].VerifyInterval. It also lists the differences that rebalance.Cluster.VerifyReplicas has
-// found. Since 0.9.
+// Comparison is the state of the periodic background check that compares a bucket's copies with
+// each other: see [Config].VerifyInterval. Its lists include the differences found by explicit
+// calls to rebalance.Cluster.VerifyReplicas. Since 0.9.
 type Comparison struct {
 	// Completed is when the last complete pass ended; zero if there was none.
 	Completed time.Time `json:"completed,omitzero"`
@@ -103,7 +103,8 @@ type Comparison struct {
 	Problem string `json:"problem,omitempty"`
 	// Differences are sorted by vbucket, and limited to 4096 vbuckets.
 	Differences []DifferingCopies `json:"differences,omitempty"`
-	// Unreadable is sorted by vbucket. Since 1.0.
+	// Unreadable lists the copies with documents that can't be read from disk, sorted by vbucket.
+	// Since 1.0.
 	Unreadable []UnreadableCopy `json:"unreadable,omitempty"`
 }
 
@@ -115,8 +116,8 @@ type DifferingCopies struct {
 	Kind      DifferenceKind `json:"kind"`
 	Documents int            `json:"documents"`
 	Keep      string         `json:"keep,omitempty"`
-	// Outside is a node whose copy is no longer in the vbucket's chain, but may be the one with the
-	// correct documents. It is empty if there is no such node. Since 1.0.
+	// Outside names a node that has left the vbucket's chain, but whose old copy may be the one with
+	// the correct documents. It is empty if there is no such node. Since 1.0.
 	Outside string `json:"outside,omitempty"`
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// longestAddBack is the largest --timeout that the add-back command accepts. It is half of the time
-// that the manager allows for the whole request.
+// longestAddBack is the largest --timeout that the add-back command accepts. The wait must fit
+// within the manager's own timeout for an API request, so it is limited to half of that.
 const longestAddBack = client.Longest / 2
 
 // addBackCommand adds back a node that was failed over.
@@ -52,8 +52,9 @@ func (c *addBackCommand) run(s streams) int {
 	}, func(screen *console.Console, done client.AddedBack) { screen.Step(addedBack(c.Node, done)) })
 }
 
-// addBack sends the request. The manager limits how long a request may take, so with
-// --while-loading, addBack repeats it for as long as the node's warm-up makes progress.
+// addBack asks the manager to add the node back. The request can time out while the node is still
+// loading its buckets from disk. With --while-loading, addBack then retries for as long as the
+// loading makes progress.
 func (c *addBackCommand) addBack(ctx context.Context, api *client.Client, request client.AddBack, s streams) (client.AddedBack, error) {
 	var watch stall.Watch[string]
 	watch.Advanced("")

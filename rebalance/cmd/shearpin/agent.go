@@ -41,7 +41,7 @@ func (c *agentCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--ready", c.Ready))
 }
 
-// agentStartup is the startup line that says how to reach the agent.
+// agentStartup holds the agent's addresses, which it reports as one line of JSON when it starts.
 type agentStartup struct {
 	Node string `json:"node"`
 	Addr string `json:"addr"`
@@ -123,8 +123,9 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	return errors.Join(err, closeWithin(shutdownTimeout, "agent", agent.Close, s))
 }
 
-// reload reads the configuration again and applies what can change while the agent runs. An invalid
-// file changes nothing. The argument first is the configuration that the agent was started with.
+// reload rereads the agent's configuration file, and applies the settings that can be changed
+// without a restart. If the file is invalid, nothing changes. reload also logs which changes need a
+// restart, by comparing the file with the configuration that the agent was started with.
 func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keeper *daemon.Keeper, log *slog.Logger, level *slog.LevelVar) {
 	log = log.With("part", "agent", "file", c.Config)
 	refuse := func(err error) {
@@ -161,8 +162,9 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keepe
 // expiryInterval is the time between two readings of the agent's certificates.
 const expiryInterval = 5 * time.Second
 
-// watchExpiries keeps reading the certificates that file names, until stop is called. The function
-// latest returns the last result, and doesn't wait for the disk.
+// watchExpiries periodically reads the expiry times of the certificates in the agent's
+// configuration. It returns two functions. The first returns the most recent result without waiting
+// for the disk, and the second stops the polling.
 func watchExpiries(file *config.Agent) (latest func() []cluster.CertificateExpiry, stop func()) {
 	var known atomic.Pointer[[]cluster.CertificateExpiry]
 	known.Store(new(file.Expiries()))
@@ -175,8 +177,9 @@ func watchExpiries(file *config.Agent) (latest func() []cluster.CertificateExpir
 	return func() []cluster.CertificateExpiry { return *known.Load() }, stop
 }
 
-// keepDaemon starts a keeper, which keeps the configuration of the agent's engine up to date and
-// lets the agent change the engine's users. The keeper is nil if file has no daemon section.
+// keepDaemon starts a [daemon.Keeper] for the KV engine on this machine. The keeper keeps the
+// engine's configuration up to date, and the agent uses it to change the engine's users. It is nil
+// if the agent's configuration has no daemon section.
 func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemon.Keeper, stop func(), err error) {
 	if file.Daemon == nil {
 		return nil, func() {}, nil

@@ -115,7 +115,8 @@ func (f *transferFlags) check(bucket string) error {
 // overall timeout expires.
 const firstMapTimeout = 30 * time.Second
 
-// transfer runs work on a bucket, and returns the exit status. The first signal cancels the work.
+// transfer works out how to reach the bucket's nodes, and then runs the given backup or restore
+// function. A signal cancels that function's context. transfer returns the exit status.
 func (f *transferFlags) transfer(bucket string, s streams, work func(context.Context, backup.Access) int) int {
 	ctx, done := interruptible(s)
 	defer done()
@@ -126,7 +127,8 @@ func (f *transferFlags) transfer(bucket string, s streams, work func(context.Con
 	return work(ctx, backup.Access{Nodes: (*route.Options)(&options), Timeout: f.Timeout, Rate: int64(f.Rate)})
 }
 
-// probeBucket is [findBucket] for a backup or restore.
+// probeBucket fails if the nodes report that the bucket to back up or restore doesn't exist. It
+// calls [findBucket] with a temporary client.
 func probeBucket(ctx context.Context, a backup.Access) error {
 	probe := kvclient.New(kvclient.Options(*a.Nodes))
 	defer probe.Close()
@@ -139,9 +141,9 @@ func progressOn(s streams) backup.Progress {
 	return func(text string, total int) backup.Task { return screen.Begin(text, total) }
 }
 
-// conclude prints a command's result and error, and returns the exit status. With asJSON, the
-// result and the error are printed as one JSON object. The argument begun says whether the
-// command's work has started; if it is false, the result is left out.
+// conclude prints a command's result and error, and returns the exit status. In JSON mode, both go
+// into a single object. If the command failed before its work started, pass false for begun, and
+// only the error is printed.
 func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
 	answer, status := map[string]any{}, exitComplete
 	if begun {
@@ -201,8 +203,8 @@ func (c *backupCreateCommand) run(s streams) int {
 
 func (c *backupListCommand) run(s streams) int { return c.each(s, backup.List) }
 
-// each prints the backups that list finds in c.Folder. If that folder is the backup of a whole
-// cluster, list is called for each bucket's folder.
+// each calls the given function to get the backups in c.Folder, and prints them. If c.Folder holds
+// the backup of a whole cluster, it calls the function once for each bucket's subfolder.
 func (c *backupListCommand) each(s streams, list func(ctx context.Context, folder string) ([]backup.Summary, error)) int {
 	ctx, done := interruptible(s)
 	defer done()

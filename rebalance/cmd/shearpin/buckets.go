@@ -205,9 +205,9 @@ func (c *bucketsEditCommand) run(s streams) int {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
-			// Turn off the API client's warnings. If the edit affects the store's format, the
-			// warning about that is also in change.Limits, which is printed below, so it would
-			// appear twice.
+			// An edit may make the store unreadable to older releases. The warning about that is in
+			// change.Limits, which is printed below. Turn off the API client's own warnings, so that it
+			// doesn't appear twice.
 			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
 			return err
 		})
@@ -274,7 +274,7 @@ func (c *bucketsDeleteCommand) run(s streams) int {
 	return c.erase(&c.managerFlags, (*client.Client).DeleteBucket, c.Name, "deleted", c.deletion, s)
 }
 
-// eraser flushes or deletes a bucket.
+// eraser is the signature that the API client's FlushBucket and DeleteBucket methods share.
 type eraser func(*client.Client, context.Context, string, client.Erase) (rebalance.BucketChange, error)
 
 func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string, d deletion, s streams) int {
@@ -328,7 +328,8 @@ func (c *bucketsAdoptCommand) run(s streams) int {
 	}, c.show)
 }
 
-// show prints a bucket. Vbuckets whose active is on a node in c.Without are shown as lost.
+// show prints the bucket that was adopted. It counts a vbucket as lost if its active is on one of
+// the nodes that the user has excluded with --without.
 func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketStatus) {
 	for _, node := range lists.Union(c.Without) {
 		b.Map.Lost += b.Map.Nodes[node].Active
@@ -338,8 +339,9 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		"and so do the other settings if all engines had restarted; check them")
 }
 
-// standalone adopts the bucket without a running manager. It opens the store that the file in
-// --config names, and does the work in this process.
+// standalone implements "buckets adopt --standalone", for when no manager is running. It opens the
+// store named in the configuration file, and recovers the bucket's map from the nodes in this
+// process.
 func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	file, err := config.Load(c.path())
 	if err != nil {
@@ -355,9 +357,9 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
-	// If the store is in etcd, serve.Open normally ignores the nodes in the configuration file once
-	// the store has been initialised. Use them anyway, because the bucket's map may name nodes that
-	// the store doesn't know yet.
+	// Always add the nodes from the configuration file, because the bucket's map may name nodes that
+	// the store doesn't know yet. By default, serve.Open ignores those nodes if the store is in etcd
+	// and has already been initialised.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
 	if err != nil {
 		return err

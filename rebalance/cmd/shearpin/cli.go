@@ -36,8 +36,8 @@ type streams struct {
 	in       io.Reader
 	out, err io.Writer
 	signals  chan os.Signal
-	// cluster is the name under which confirmation prompts and results refer to the cluster. It is
-	// only set for a command that deletes or overwrites data.
+	// cluster identifies the target cluster in confirmation prompts and results. It is only set for a
+	// command that deletes or overwrites data.
 	cluster *clusterName
 }
 
@@ -107,7 +107,8 @@ type commandLine struct {
 	// The field typed lists the flags that appear on the command line. The field empty lists those
 	// of them that were given an empty value, as in --group "".
 	typed, empty []string
-	// swallowed is an error if a flag has taken another flag as its value.
+	// swallowed is the error to report if a flag's value is missing, and the parser has taken the
+	// next flag as that value, as in "--reason --check".
 	swallowed error
 }
 
@@ -130,7 +131,8 @@ func checkPositive(flag string, d time.Duration) error {
 	return nil
 }
 
-// hasInvalidUTF8 reports whether an argument contains invalid UTF-8, which the parser replaces.
+// hasInvalidUTF8 reports whether any argument contains invalid UTF-8. The command-line parser would
+// silently replace such bytes.
 func hasInvalidUTF8(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) })
 }
@@ -168,14 +170,14 @@ func run(args []string, s streams) int {
 	return cmd.run(s)
 }
 
-// run runs a valid command line. Which safety checks apply depends on the command's [effect].
+// run runs the command once the command line has been parsed and validated, and returns the exit
+// status. The safety checks depend on what kind of change the command makes: see [effect].
 func (c *commandLine) run(s streams) int {
 	e := effectOf(c.chosen)
 	if e == serves || e == handsOver {
-		// These commands must not fail just because their output can't be written. A service should
-		// keep running without its log. And a command that has handed this machine's vbuckets over
-		// to other nodes must exit with success, because its exit status is what allows the machine
-		// to reboot.
+		// Ignore output errors for these commands. A service should keep running even if its log can't
+		// be written. And a command that has moved this machine's actives to other nodes must still
+		// exit with success, because the caller only reboots the machine if it does.
 		outliveReaders()
 		return c.chosen.run(s.unchecked())
 	}
@@ -201,8 +203,9 @@ func asFlags(args []string) []string {
 	return args
 }
 
-// parse parses args into cmd. The result done is true if the parser has already handled a flag such
-// as --help, so that the command must not run. The result status is then the exit status.
+// parse parses the arguments into cmd. If the parser has fully handled the command line itself, as
+// it does for --help, parse returns an exit status and true. The caller must then exit with that
+// status instead of running the command.
 func parse(cmd *commandLine, args []string, s streams) (status int, done bool, err error) {
 	if parseOneCommand(cmd, args) {
 		return 0, false, nil
@@ -221,9 +224,10 @@ func parse(cmd *commandLine, args []string, s streams) (status int, done bool, e
 	return status, done, err
 }
 
-// parseOneCommand parses a line with only the grammar of its own command, because building the
-// whole grammar takes as long as most commands do. Errors and requests for help are left to the
-// whole grammar.
+// parseOneCommand is the fast path for parsing. It builds a parser for just the command named by
+// the first argument, because building one for all commands takes as long as most commands take to
+// run. It returns false on a syntax error or a request for help, and the caller then falls back on
+// the full parser.
 func parseOneCommand(cmd *commandLine, args []string) bool {
 	if len(args) == 0 || args[0] != strings.ToLower(args[0]) {
 		return false
@@ -309,7 +313,8 @@ func withoutGoTypes(err error) error {
 	return errors.New(text)
 }
 
-// grammar builds the parser; flags such as --help call exit.
+// grammar builds the command-line parser. After handling a flag such as --help, the parser calls
+// the given function in place of os.Exit.
 func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kong.Kong, error) {
 	return kong.New(cmd, append(more,
 		kong.Name("shearpin"),
@@ -361,8 +366,9 @@ func help(options kong.HelpOptions, ctx *kong.Context) error {
 	return kong.DefaultHelpPrinter(options, ctx)
 }
 
-// usageError reports an invalid command line. For the demo command, the error can be
-// reported as JSON.
+// usageError reports an invalid command line, and returns the exit status. If --json was given, and
+// the line names either the demo command or no command, the error is printed as a failed demo
+// result in JSON.
 func usageError(err error, command string, s streams) int {
 	if (command == "" || command == demoName) && wantsJSON(s.args) {
 		printJSON(s.out, demo.Failed(err))
@@ -373,7 +379,8 @@ func usageError(err error, command string, s streams) int {
 	return exitUsage
 }
 
-// wantsJSON looks for --json anywhere, because the line may not have parsed.
+// wantsJSON reports whether --json appears in the arguments. It scans them itself, so that it also
+// works for a command line that has failed to parse.
 func wantsJSON(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
 		value, found := strings.CutPrefix(arg, "--json=")
@@ -394,8 +401,8 @@ func fail(err error, status int, s streams) int {
 	return status
 }
 
-// finish prints err, if there is one, and returns the exit status for it. A failure to write to
-// standard output is reported by [streams.exitStatus] instead.
+// finish prints a command's error, if any, and returns the matching exit status. It ignores an
+// error from writing to standard output, because [streams.exitStatus] reports that later.
 func finish(err error, s streams) int {
 	if err != nil && !errors.Is(err, s.outputError()) {
 		return fail(err, exitFailed, s)
@@ -406,9 +413,9 @@ func finish(err error, s streams) int {
 // errInterrupted means that a signal ended the run.
 var errInterrupted = errors.New("interrupted")
 
-// interruptible returns a context that is cancelled by the next signal. Call done when the command
-// has finished. No signal is lost: once done returns, each signal has either cancelled the context,
-// or is still waiting for the next reader of the signal channel.
+// interruptible returns a context that is cancelled by the next signal, and a function to call when
+// the command has finished. No signal is lost. Once that function has returned, each signal has
+// either cancelled the context, or is still in the signal channel for the next reader.
 func interruptible(s streams) (ctx context.Context, done func()) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	finished := make(chan struct{})
@@ -427,6 +434,7 @@ func interruptible(s streams) (ctx context.Context, done func()) {
 	})
 }
 
-// shutdownTimeout is how long cleaning up may take after a signal. Then the program exits
-// regardless, so that it never hangs. It also bounds single requests that no signal cancels.
+// shutdownTimeout is how long the program may spend cleaning up after a signal. After that it exits
+// anyway, so that it never hangs. It is also the timeout for one-off requests that can't be
+// interrupted by a signal.
 const shutdownTimeout = 20 * time.Second

@@ -1,10 +1,11 @@
 package main
 
-// This file decides which cluster a command works on. Most commands only need a manager's control
-// API, which SHEARPIN_CONTROL can name. The other commands need the cluster's files, which have the
-// logins and the addresses of its nodes, its etcd or its machines. Those commands can't take their
-// cluster from SHEARPIN_CONTROL, so they check that the variable and the files refer to the same
-// cluster.
+// This file decides which cluster a command works on.
+//
+// Most commands only talk to a manager's control API, whose address can be set in SHEARPIN_CONTROL.
+// The others connect directly to the nodes, to etcd or to the machines, and read the addresses and
+// credentials from the cluster's configuration files. They can't honour SHEARPIN_CONTROL, so if it
+// is set, they check that it refers to the same cluster as those files.
 
 import (
 	"cmp"
@@ -39,10 +40,11 @@ const (
 type clusterChoice struct {
 	// control is a socket's path or a URL.
 	control string
-	// The field file is the path of a manager's configuration. The field folder is only set if that
-	// file is inside a cluster folder written by init, and is then the path of that folder. Such a
-	// file is a copy of another machine's configuration, so its local paths and addresses don't
-	// apply here.
+	// file is the path of a manager's configuration file.
+	//
+	// If that file is inside a folder that "shearpin init" has generated for a whole cluster, folder
+	// is the path of that folder; otherwise it is empty. Such a file was written for another machine,
+	// so its local paths and addresses don't apply on this one.
 	file, folder string
 }
 
@@ -92,11 +94,10 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 // needingFiles is implemented by commands that find their cluster through a configuration file or a
 // cluster folder, and not through the variable SHEARPIN_CONTROL.
 type needingFiles interface {
-	// files says how the command finds its cluster. The result config is the path of the
-	// configuration file or cluster folder that the command uses, in the form that --config
-	// accepts. The result choosing lists the flags with which the user can select another cluster.
-	// If choosing is nil, the command needs no files this time, and follows SHEARPIN_CONTROL like
-	// other commands.
+	// files returns the path of the configuration file or cluster folder that the command will read,
+	// in the form that --config accepts. It also returns the flags with which the user can select a
+	// different cluster. If that list is nil, this invocation reads no files, and honours
+	// SHEARPIN_CONTROL like other commands.
 	files() (config string, choosing []string)
 }
 
@@ -120,10 +121,10 @@ func (f *accessFlags) files() (string, []string) {
 	return f.Config, []string{"--config", "--node"}
 }
 
-// checkVariable guards a command that takes its cluster from files, and so ignores
-// SHEARPIN_CONTROL. If that variable is set and may refer to a different cluster, the user may be
-// about to work on the wrong one. A command that changes the cluster is then refused, and any other
-// gets a warning.
+// checkVariable protects against working on the wrong cluster. Some commands find their cluster in
+// configuration files, and ignore SHEARPIN_CONTROL, which a user who has set that variable may not
+// expect. If the variable and the files may refer to different clusters, checkVariable refuses a
+// command that makes changes, and prints a warning for any other.
 func (c *commandLine) checkVariable(ctx context.Context, s streams) error {
 	variable := &managerFlags{Control: os.Getenv(controlVariable), Token: os.Getenv("SHEARPIN_TOKEN_FILE"), CA: os.Getenv("SHEARPIN_CA")}
 	chosen, needsFiles := c.chosen.(needingFiles)
@@ -149,8 +150,8 @@ func (c *commandLine) checkVariable(ctx context.Context, s streams) error {
 	return nil
 }
 
-// compareClusters returns nil if it can confirm that SHEARPIN_CONTROL and the command's own files
-// refer to the same cluster.
+// compareClusters checks that SHEARPIN_CONTROL refers to the same cluster as the configuration
+// files that the command reads. It returns an error if they differ, or if it can't tell.
 func compareClusters(ctx context.Context, variable, own *managerFlags) error {
 	if own.choice().hasControl(variable.Control) {
 		return nil
@@ -169,16 +170,17 @@ func compareClusters(ctx context.Context, variable, own *managerFlags) error {
 	return nil
 }
 
-// hasControl reports whether the chosen file lists the given address as its cluster's control API.
+// hasControl reports whether the given socket path or URL is an address of the cluster's control
+// API, according to the configuration file at.file.
 func (at clusterChoice) hasControl(where string) bool {
 	c, err := config.LoadControl(at.file)
 	if err != nil {
 		return false
 	}
 	url := strings.TrimSuffix(where, "/")
-	// A file in a cluster folder is the configuration of another machine. On this machine, the same
-	// socket path or local listen address may belong to a different cluster, so a match would prove
-	// nothing. Only compare the URLs under which the managers are reached from other machines.
+	// A file in a generated cluster folder was written for another machine. Its socket path and
+	// listen address may belong to a different cluster on this machine, so a match would prove
+	// nothing. Only compare the managers' remote URLs.
 	if at.folder != "" {
 		return slices.Contains(remoteManagers(c), url)
 	}
@@ -229,8 +231,9 @@ func (f *accessFlags) clusterName(ctx context.Context) clusterName {
 	return f.manager().clusterNameWithin(ctx, membersTimeout)
 }
 
-// settleCluster checks that the command is about to work on the cluster that was meant. It returns
-// the cluster's name if the command deletes or overwrites data, and otherwise nil.
+// settleCluster checks that the command isn't about to work on the wrong cluster: see
+// [commandLine.checkVariable]. For a command that deletes or overwrites data, it also returns the
+// cluster's name, to show in prompts and results. For other commands, the name is nil.
 func (c *commandLine) settleCluster(s streams) (name *clusterName, err error) {
 	ctx, done := interruptible(s)
 	err = c.checkVariable(ctx, s)

@@ -114,7 +114,8 @@ func ping(ctx context.Context, api *client.Client) error {
 	return err
 }
 
-// fromAnyManager returns the parts that even a standby can provide.
+// fromAnyManager returns the files for the diagnostic archive that any manager can provide, even a
+// standby.
 func fromAnyManager(api *client.Client) []collect.Part {
 	return []collect.Part{
 		managerPart(api, "version.txt", client.Prefix+"/diagnostics/version"),
@@ -125,7 +126,8 @@ func fromAnyManager(api *client.Client) []collect.Part {
 	}
 }
 
-// fromLeader returns the parts that describe the cluster.
+// fromLeader returns the files for the diagnostic archive that describe the cluster, and so must
+// come from the leading manager.
 func fromLeader(api *client.Client) []collect.Part {
 	return []collect.Part{
 		managerPart(api, "status.json", client.Prefix+"/status"),

@@ -38,7 +38,8 @@ func (c *collectionsListCommand) run(s streams) int {
 type collectionArgs struct {
 	Bucket string `arg:"" help:"The bucket."`
 	Name   string `arg:"" help:"A scope such as shop, or a collection such as shop.carts or _default.carts."`
-	// unchanged says why there was nothing to do.
+	// unchanged is the message to print if the command turned out to have nothing to do, for example
+	// because the collection already exists.
 	unchanged string
 }
 
@@ -50,8 +51,9 @@ func (a *collectionArgs) describe() string {
 }
 
 // collectionOutcome is the result of a command that creates, edits or deletes a scope or
-// collection. The pointer is nil if the command had nothing to change. That doesn't prove that all
-// nodes are up to date, because an earlier command's change may not have reached them yet.
+// collection. The embedded pointer is nil if the command had nothing to change. In that case it is
+// unknown whether all nodes are up to date, because an earlier command's change may still be
+// pending.
 type collectionOutcome struct{ *cluster.CollectionChange }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {
@@ -107,10 +109,12 @@ func (c *collectionsCreateCommand) run(s streams) int {
 	}, c.announce("created"))
 }
 
-// compare is called when the manager has refused to create the scope or collection, with that error
-// as refusal. It returns nil if the scope or collection already exists with the settings given on
-// the command line. If it exists with other settings, the error lists the differences. If it
-// doesn't exist, compare returns refusal.
+// compare implements --if-not-exists, after the manager has refused to create the scope or
+// collection. It looks the object up, and returns:
+//
+//   - nil if it exists with the settings given on the command line;
+//   - an error that lists the differences if it exists with other settings;
+//   - the manager's original error if it doesn't exist.
 func (c *collectionsCreateCommand) compare(ctx context.Context, api *client.Client, refusal error) error {
 	scopes, err := api.Collections(ctx, c.Bucket)
 	for _, scope := range scopes {

@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
-// The completion scripts contain no list of commands. On each Tab they call this program, which
-// knows the grammar, and can ask the manager for the names of nodes and buckets.
+// The shell completion scripts don't hard-code any commands. Each time the user presses Tab, they
+// call this program, which knows the commands and flags, and can ask the manager for the names of
+// nodes and buckets.
 
 //go:embed shells
 var shells embed.FS
@@ -80,13 +81,13 @@ func complete(words []string, s streams) int {
 // partialLine is a command line that is being typed.
 type partialLine struct {
 	command *kong.Node
-	// The field arguments counts the command's positional arguments so far. The field open is a
-	// flag that has been typed, but still needs its value.
+	// arguments is the number of positional arguments typed so far. If the last word was a flag that
+	// still needs its value, open is that flag.
 	arguments int
 	open      *kong.Flag
 	values    map[string]string
-	// The field help is true if the line begins with the word "help". Only names of commands can
-	// follow that word.
+	// help is true if the line begins with the word "help", in which case only command names are
+	// suggested.
 	help bool
 }
 
@@ -109,7 +110,8 @@ func (l *partialLine) take(word string) {
 	}
 }
 
-// flags returns the flags of the command, and of its default subcommand.
+// flags returns the flags to suggest: those of the command typed so far and of its default
+// subcommand, except hidden ones.
 func (l *partialLine) flags() []*kong.Flag {
 	flags := slices.Concat(l.command.AllFlags(true)...)
 	if l.command.DefaultCmd != nil {
@@ -127,8 +129,8 @@ func (l *partialLine) flag(word string) *kong.Flag {
 	return nil
 }
 
-// next returns the completions for a partial word. files means that the shell should
-// offer file names.
+// next returns the completions for the word being typed. The second result is true if the shell
+// should offer file names instead.
 func (l *partialLine) next(word string) (all []suggestion, files bool) {
 	name, value, joined := strings.Cut(word, "=")
 	positional := l.command.Positional
@@ -156,7 +158,8 @@ func (l *partialLine) next(word string) (all []suggestion, files bool) {
 	return all, false
 }
 
-// valuesOf suggests values for a flag or an argument, based on its placeholder in the help.
+// valuesOf suggests values for a flag or a positional argument. It infers what kind of value is
+// expected from the placeholder in the help text, such as FILE, NODE or BUCKET.
 func (l *partialLine) valuesOf(v *kong.Value, prefix, begun string) (all []suggestion, files bool) {
 	kind := strings.ToUpper(v.Name)
 	if v.Flag != nil {

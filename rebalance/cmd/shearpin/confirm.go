@@ -16,15 +16,17 @@ type confirmation struct {
 	Yes bool `help:"Do it without asking."`
 }
 
-// confirming is a command that has a [confirmation].
+// confirming is implemented by commands that embed [confirmation], and so may ask the user before
+// they delete data.
 type confirming interface{ needsConfirmation() }
 
 func (*confirmation) needsConfirmation() {}
 
 var errNotConfirmed = errors.New("not confirmed; nothing has changed")
 
-// ask sends a request. If the manager requires confirmation, the user has to type the name of the
-// affected object, and the request is sent again.
+// ask sends a request that may need the user's confirmation. If the manager refuses it for that
+// reason, ask prompts the user to type the name of the affected object, and then resends the
+// request as confirmed.
 func (c *confirmation) ask(ctx context.Context, name string, json bool, s streams, send func(confirmed bool) error) error {
 	err := send(c.Yes)
 	var problem *client.Problem

@@ -43,7 +43,8 @@ func (c *demoCommand) run(s streams) int {
 	return c.show(file, s)
 }
 
-// show runs the demo and prints its result. It closes traced, which may be nil.
+// show runs the demo, prints its result, and returns the exit status. If it is given a writer, it
+// writes the output for --trace there, and closes the writer at the end.
 func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
 	human := s.out
 	if c.JSON {
@@ -112,7 +113,8 @@ func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (r
 	}
 }
 
-// hold keeps nodes and replication running until a signal comes.
+// hold keeps the demo's cluster running after the demo has finished, so that the user can explore
+// it. It shuts the cluster down when a signal arrives.
 func (c *demoCommand) hold(d *demo.Demo, human io.Writer, s streams) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	held, err := d.Held(ctx)

@@ -2,13 +2,13 @@ package main
 
 import "slices"
 
-// effect classifies a command line by what it does to the cluster. The class determines which
-// safety checks apply:
+// effect classifies a command by what it does to the cluster, such as only reading from it or
+// deleting data. The class determines how strictly these mishaps are treated:
 //
-//   - whether flags with empty values are refused;
-//   - what happens if the command's output can't be written;
-//   - what happens if the command takes its cluster from files, and the variable SHEARPIN_CONTROL
-//     may name a different cluster.
+//   - A flag is given an empty value.
+//   - The command's output can't be written.
+//   - SHEARPIN_CONTROL may name a different cluster from the configuration files that the command
+//     uses.
 type effect int
 
 const (
@@ -18,9 +18,9 @@ const (
 	// destroys is the effect of a command that changes the cluster, and may delete or overwrite
 	// documents.
 	destroys
-	// handsOver is the effect of a command that asks the manager whether this machine's engine may
-	// stop, which may move the node's active vbuckets to other nodes. The caller uses the command's
-	// exit status to decide whether to reboot the machine.
+	// handsOver is the effect of a command that prepares this machine for a shutdown. It asks the
+	// manager whether the local engine may stop, and the manager may first move the node's actives to
+	// other nodes. The caller uses the exit status to decide whether to reboot the machine.
 	handsOver
 	// saves is the effect of a command that writes files on this machine. It may read from the
 	// cluster, but doesn't change it.
@@ -33,8 +33,8 @@ const (
 	serves
 )
 
-// effectIf picks one of two effects: the first if the command was given the relevant flag, and
-// otherwise the second.
+// effectIf is a conditional expression for commands whose effect depends on a flag. It returns the
+// first effect if hasFlag is true, and otherwise the second.
 func effectIf(hasFlag bool, then, usual effect) effect {
 	if hasFlag {
 		return then

@@ -31,7 +31,9 @@ type engineCommand struct {
 	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s. 0 and infinity mean 1h, or 9m for a certain stop."`
 	Certain  *bool        `negatable:"" help:"With --hand-over: the engine will stop whatever the result, as in a stop hook. Otherwise the call asks for permission, and waits until the cluster can spare the machine. By default, only calls in ExecStop count as certain. A call in a pod also hands over at once, but fails if the cluster can't spare the machine."`
 
-	// RecordErrors makes this process the reader of a daemon's standard error.
+	// RecordErrors is an internal flag that names the engine's folder. With it, this process starts
+	// no engine, but runs as the helper that reads the engine's standard error and records its
+	// errors.
 	RecordErrors string `hidden:""`
 }
 
@@ -51,9 +53,9 @@ func (c *engineCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
 
-// installedAgentFile is the path of the agent's configuration on a machine with the package
-// installed. It is the fallback if the working directory has no agent.yaml. That lets a tool that
-// patches and reboots machines ask for the node's handover from any working directory.
+// installedAgentFile is where the Shearpin package expects the agent's configuration. It is used if
+// the working directory has no agent.yaml, so that a tool that patches and reboots machines can run
+// "shearpin engine --hand-over" from any directory.
 const installedAgentFile = "/etc/shearpin/agent.yaml"
 
 func isMissing(path string) bool {
@@ -86,7 +88,8 @@ func (c *engineCommand) run(s streams) int {
 		return status
 	}
 	if file.Daemon != nil {
-		// best effort: the note is only for status, and the folder may not exist
+		// Leave the error where the agent can read it and show it in the status. This is best effort,
+		// since the engine's folder may not exist.
 		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error())
 	}
 	return fail(err, status, s)
@@ -114,10 +117,10 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// call decides which [handover.Kind] of handover to ask the manager for. The main question is
-// whether the engine is going to stop even if the manager refuses, as it is when systemd runs this
-// command from ExecStop. The flag --certain answers that question explicitly. Without the flag,
-// this method infers the answer from the environment variables that systemd and Kubernetes set.
+// call decides how to ask the manager to move this node's actives away before its engine stops: see
+// [handover.Kind]. What matters is whether the engine will stop even if the manager refuses, as it
+// does when systemd runs this command from ExecStop. The user can say so with --certain. Otherwise,
+// it is inferred from the environment variables that systemd and Kubernetes set.
 func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
 	switch {
@@ -129,12 +132,13 @@ func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	return handover.Call{Kind: handover.Permission}
 }
 
-// These are the timeouts for a handover if the user has asked for no limit.
+// These are the timeouts for --hand-over if the user asks for no limit.
 //
-// longestHandover applies if the engine only stops with the manager's permission.
-// longestCertainStop applies if the engine may stop whatever the manager answers. Such a handover
-// may keep waiting until shortly before its timeout. So that timeout must be shorter than the
-// systemd unit's TimeoutStopSec, after which systemd kills the engine.
+// longestHandover applies if the engine will keep running until the manager lets it stop.
+//
+// longestCertainStop applies if the engine may be stopped regardless, as in a stop hook. The
+// command may then use almost all of its time, so this timeout must be shorter than the systemd
+// unit's TimeoutStopSec, after which systemd kills the engine.
 const (
 	longestHandover    = time.Hour
 	longestCertainStop = 9 * time.Minute
@@ -152,8 +156,9 @@ func (c *engineCommand) timeout(kind handover.Kind) time.Duration {
 	return longestCertainStop
 }
 
-// handOver asks for the handover of this machine's node. It only needs the engine's folder, so it
-// also works while a password or key is unreadable.
+// handOver asks the manager to move this node's actives away, and waits until the engine may stop.
+// It only needs access to the engine's folder, so it works even if a password or key file is
+// unreadable.
 func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	if file.Daemon == nil {
 		return fail(fmt.Errorf("%s has no daemon section, so the engine's folder is unknown", c.Config), exitUsage, s)
@@ -199,7 +204,8 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		defer done()
 		err = engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
 	case isFirstProcess:
-		// This is the container's first process, so the container would stop if SIGHUP ended it.
+		// This process is PID 1 of a container. Ignore SIGHUP, which would otherwise end the process
+		// and with it the whole container.
 		signal.Ignore(syscall.SIGHUP)
 		status, err = engine.RunAsChild(context.Background(), s.signals, s.err)
 	default:
@@ -221,8 +227,8 @@ func become(engine *daemon.Config, s streams) error {
 	if err != nil {
 		return err
 	}
-	// Stop catching signals, and don't start the daemon if one has already been caught. The daemon
-	// would never see that signal, so it would keep running until systemd's stop timeout expired.
+	// Stop catching signals. If one has already arrived, don't start the daemon: it would never see
+	// that signal, and would keep running until systemd's stop timeout expired.
 	signal.Stop(s.signals)
 	if len(s.signals) > 0 {
 		return nil

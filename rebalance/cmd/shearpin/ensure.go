@@ -11,9 +11,9 @@ import (
 )
 
 // These types hold the flags --if-not-exists and --if-exists, which make commands safe to repeat. A
-// command with such a flag sends its request as usual. Only if the manager refuses does the flag
-// come into play, and decide whether the refusal counts as success. Checking for the object
-// beforehand would race with another command that creates or deletes it.
+// command with such a flag sends its request as usual. If the manager refuses, the flag decides
+// whether that counts as success. Checking first whether the object exists would race with other
+// commands that create or delete it.
 type (
 	creation struct {
 		IfNotExists bool `help:"Succeed if it already exists with the settings that you give. If it has others, fail and name them."`
@@ -23,26 +23,26 @@ type (
 	}
 )
 
-// mayExist reports whether --if-not-exists is set, and err may mean that the object already exists.
-// That includes the code bad_request, which managers before 1.2 return for a node, scope or
-// collection that exists.
+// mayExist reports whether --if-not-exists is set, and a failed create may have been refused
+// because the object already exists. Managers before 1.2 report an existing node, scope or
+// collection as bad_request, so that code counts too.
 func (c creation) mayExist(err error) bool {
 	return c.IfNotExists && (hasCode(err, client.CodeExists) || hasCode(err, client.CodeBadRequest))
 }
 
-// isGone reports whether err can be ignored, because --if-exists is set and the object doesn't
-// exist.
+// isGone reports whether a failed delete counts as success. It does if --if-exists is set, and the
+// error says that the object doesn't exist.
 func (d deletion) isGone(err error) bool {
 	p, ok := errors.AsType[*client.Problem](err)
 	return d.IfExists && ok && p.Field != "path" && (p.Code == client.CodeNotFound || p.Code == client.CodeUnknownNode)
 }
 
-// isAbsent reports whether --if-exists is set and the object to delete doesn't exist, given the
-// manager's refusal to delete it.
+// isAbsent reports whether a delete that the manager has refused counts as success, because
+// --if-exists is set and the object doesn't exist.
 //
-// Usually the refusal itself says so: see [deletion.isGone]. But a manager that is busy with
-// another operation refuses without looking for the object. In that case isAbsent calls the
-// function exists to find out, and returns false if that call fails.
+// Usually the manager's error says so: see [deletion.isGone]. But a manager that is busy with
+// another operation refuses without looking for the object. In that case isAbsent uses the callback
+// to look it up, and returns false if the lookup fails.
 func (d deletion) isAbsent(refusal error, exists func() (bool, error)) bool {
 	if !d.IfExists || !slices.ContainsFunc(busyCodes, func(code string) bool { return hasCode(refusal, code) }) {
 		return d.isGone(refusal)
@@ -51,7 +51,7 @@ func (d deletion) isAbsent(refusal error, exists func() (bool, error)) bool {
 	return err == nil && !found
 }
 
-// busyCodes are the refusals of a manager that is running another operation.
+// busyCodes are the error codes that a manager returns while it is busy with another operation.
 var busyCodes = []string{client.CodeRunning, client.CodeFailover, client.CodeMembers}
 
 // differences are the settings in which an existing object differs from the command line.

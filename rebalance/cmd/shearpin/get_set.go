@@ -87,7 +87,8 @@ func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 	return cmp.Or(checkPath("--config", f.Config), checkPath("--ca", f.CA))
 }
 
-// options returns the configured options, overridden by the flags.
+// options returns the KV client options for reaching the bucket. It starts from the manager's
+// configuration file, where that is needed, and applies the command-line flags on top.
 func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.Duration) (o kvclient.Options, err error) {
 	if f.Config != "" || len(f.Node) == 0 || f.needsConfig {
 		if o, err = f.configuredOptions(ctx); err != nil {
@@ -111,10 +112,13 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 // nearly always enough to reach the cluster.
 const membersTimeout = time.Second
 
-// manager returns managerFlags for reaching the manager of f's configuration file.
+// manager returns the flags for reaching the manager that uses the same configuration file as this
+// command.
 func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.Config} }
 
-// configuredOptions returns the options with which the configuration's manager reaches its nodes.
+// configuredOptions reads the manager's configuration file, and returns KV client options with the
+// same credentials and TLS settings that the manager uses. Unless --node is given, it also fills in
+// the nodes' addresses.
 func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options, err error) {
 	file, err := config.Load(f.manager().choice().file)
 	if err != nil {
@@ -146,8 +150,8 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 			}
 		}
 	}
-	// Only fall back on the file's nodes if the manager has listed none. The file may still list a
-	// node that has been removed, and that now belongs to another cluster.
+	// Use the nodes in the configuration file only as a last resort, if the manager has listed none.
+	// The file may still name a node that has since been removed, and now belongs to another cluster.
 	if len(o.Seeds) == 0 {
 		for _, node := range c.Nodes {
 			o.Seeds = append(o.Seeds, node.Addr)
@@ -232,8 +236,9 @@ func (f *documentFlags) explain(err error) error {
 	return &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no %s", f.Bucket, missing)}
 }
 
-// request sends one request to the document's active node, and returns the exit status. The
-// function send gets the key in the form that [documentFlags.wireKey] returns.
+// request runs one get or set against the node with the document's active vbucket, prints the
+// result, and returns the exit status. The key that it passes to the send callback already has any
+// collection prefix: see [documentFlags.wireKey].
 func (f *documentFlags) request(
 	s streams, send func(ctx context.Context, bucket *route.Client, key string) (kv.Item, error), show func(documentJSON, []byte),
 ) int {

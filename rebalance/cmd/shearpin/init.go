@@ -112,7 +112,7 @@ func (c *initCommand) text() ([]byte, error) {
 	if err := c.checkBucket(nodes); err != nil {
 		return nil, err
 	}
-	// Go's string escapes are valid in YAML
+	// strconv.Quote can quote YAML strings, because Go's string escapes are also valid in YAML.
 	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate)
 	if err != nil {
 		return nil, err

@@ -21,8 +21,8 @@ type hostFlags struct {
 	change hostChange
 }
 
-// legacyFlags are older flags of init that are equivalent to running a "machines" subcommand with
-// --script.
+// legacyFlags are hidden flags of "shearpin init" that are kept for compatibility. Each does the
+// same as a "shearpin machines" subcommand with --script.
 type legacyFlags struct {
 	Retire         []string `hidden:"" help:"See machines retire and machines replace."`
 	Renew          bool     `hidden:"" help:"See machines renew."`
@@ -31,8 +31,8 @@ type legacyFlags struct {
 	ReplaceSecrets bool     `hidden:"" help:"See machines replace-secrets."`
 }
 
-// script converts init's flags to the equivalent flags of the "machines" command. It sets --script,
-// because init always prints its plan as a script instead of running it.
+// script translates the flags of "shearpin init" into those of "shearpin machines". It always sets
+// --script, because init prints its steps as a script instead of running them.
 func (f *hostFlags) script() planFlags {
 	return planFlags{folderFlags: folderFlags{Folder: cmp.Or(f.Folder, defaultFolder), SSHUser: f.SSHUser}, Script: true}
 }
@@ -80,9 +80,9 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 	hosts := c.change.hosts
 	renew := c.change.renew
 	known, err := layout.Read(dir)
-	// Renewing certificates, retiring hosts or naming no hosts only makes sense for an existing
-	// cluster, but the folder has no cluster.json. If that is because the private folder has been
-	// moved away, report that as the error.
+	// These requests only make sense for an existing cluster: renewing certificates, retiring hosts,
+	// or giving no hosts at all. If cluster.json is missing, the user may have moved the cluster's
+	// private files away, so check for that and report it.
 	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) {
 		err = new(layout.Cluster).CheckIntact(dir)
 	}

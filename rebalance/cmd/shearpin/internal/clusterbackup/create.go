@@ -26,12 +26,13 @@ import (
 // requestTimeout is how long the manager or a node may take to answer a request.
 const requestTimeout = 30 * time.Second
 
-// optionalTimeout is the timeout of requests that a backup can do without.
+// optionalTimeout is the timeout for non-essential requests to the manager, whose failure doesn't
+// fail the backup.
 const optionalTimeout = 10 * time.Second
 
-// Create saves the users and settings, and backs up every bucket. It backs up as much as it can,
-// even without a manager; the error describes what is missing. config is the path of the manager's
-// configuration.
+// Create backs up a whole cluster: its users, its settings and every bucket. It backs up as much as
+// it can, even without a manager, and the error says what is missing. The config argument is the
+// path of the manager's configuration file, which is saved too.
 func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
 	var names []string
 	s, storeBackup, unsaved := j.fetchSettings(ctx)
@@ -86,13 +87,12 @@ func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) 
 var errDeleted = errors.New("the bucket was deleted during the backup")
 
 // watchInterval is how often a running backup asks the manager whether the bucket has been deleted.
-// The backup can't tell that from the nodes: an engine that lacks the bucket may just have been
-// restarted.
+// Asking the nodes wouldn't do, because an engine also lacks the bucket just after a restart.
 const watchInterval = 2 * time.Second
 
-// create backs up a bucket. The argument s holds the settings that were fetched from the manager,
-// or is nil if the manager has not answered. If those settings list the bucket, but it has been
-// deleted since, create fails with errDeleted.
+// create backs up one bucket. It takes the cluster's settings as fetched from the manager, or nil
+// if the manager didn't respond. It fails with errDeleted if the bucket existed when those settings
+// were fetched, but has been deleted since.
 func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
 	defer func() {
 		for _, warning := range made.Warnings {
@@ -172,8 +172,9 @@ func Report(ctx context.Context, manager *client.Client, bucket string, made bac
 	}
 }
 
-// fetchSettings gets the settings and a backup of the store from the manager. If the first request
-// succeeds and a later one fails, s still lists the buckets.
+// fetchSettings gets the cluster's settings and a backup of the store from the manager. That takes
+// several requests, the first of which lists the buckets. If only a later one fails, the partial
+// settings are returned along with the error, so that the buckets can still be backed up.
 func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byte, err error) {
 	if j.Manager == nil {
 		return nil, nil, j.NoManager
@@ -200,7 +201,8 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 	return s, text.Bytes(), err
 }
 
-// settingsIn extracts the settings that are available in status.
+// settingsIn extracts the cluster's identity and each bucket's settings from the manager's status,
+// for saving in a backup.
 func settingsIn(status client.Status) *settings {
 	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
 	for _, b := range status.Buckets {
@@ -252,16 +254,16 @@ func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	return err
 }
 
-// bucketsOnNodes lists the buckets by asking the nodes, for use when the manager doesn't answer.
-// The list may be incomplete, because an engine that has just restarted reports no buckets. So
-// bucketsOnNodes also returns an error if the list lacks a bucket that the cluster had at its last
-// backup.
+// bucketsOnNodes asks the nodes which buckets exist, for use when the manager doesn't respond. An
+// engine that has just restarted reports no buckets, so the list may be incomplete. To catch that,
+// bucketsOnNodes compares it with the cluster's last backup, and returns an error along with the
+// list if a bucket is missing.
 func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	names, err = backup.Buckets(ctx, j.Access)
-	// Ignore errors from reading the settings that earlier backups saved. This function is only
-	// called if the manager hasn't answered, and then the backup reports an error anyway.
+	// It is safe to ignore an error from reading the earlier backups' settings. We only get here if
+	// the manager hasn't responded, so this backup reports an error in any case.
 	all, _ := loadSettings(j.Folder)
 	return slices.Sorted(slices.Values(lists.Union(names))), errors.Join(err, missingBuckets(all, names, "none of the reachable nodes has"))
 }
