@@ -21,8 +21,9 @@ type process struct {
 	machine machine
 	lastID  int
 	callers map[int]actors.From
-	// The context fence is cancelled when a higher epoch begins or the manager is gone. Requests
-	// that have not been sent to a node by then are dropped.
+	// fence keeps the commands of an outdated manager from reaching the node. It is cancelled when
+	// the manager goes away, or when a command begins a higher epoch. A request that hasn't been sent
+	// to the node by then is never sent.
 	fence    context.Context
 	endFence context.CancelCauseFunc
 }
@@ -46,7 +47,7 @@ type (
 	idleSince struct{}
 	// suspended says that the manager is gone.
 	suspended struct{}
-	// continued says that the same manager is back.
+	// continued is the message that undoes [suspended]: the manager that went away is back.
 	continued struct{}
 	// replaced says that another manager has taken over.
 	replaced struct{}
@@ -175,8 +176,8 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Cancel all pending waits for the node to persist writes, because one that the
-				// node never answers would block the others. They were requested in older epochs,
+				// Cancel all pending waits for persistence, because a wait that the node never answers
+				// would block later ones. Nobody needs these waits any more: they belong to earlier epochs,
 				// and their callers have either gone or will ask again.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}

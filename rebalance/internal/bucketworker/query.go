@@ -179,8 +179,9 @@ func liveStreams(status dcp.Status) map[uint16]string {
 	return streams
 }
 
-// minutesSince returns the age of each time in last, rounded up to whole minutes. Thanks to the
-// rounding, the worker's answers to queries stay the same while replications are live.
+// minutesSince converts each timestamp into its age, rounded up to whole minutes. The worker uses
+// it to report when each node was last heard from. Without the rounding, every reply to a query
+// would differ from the previous one, even though nothing had changed.
 func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Duration {
 	ago := make(map[string]time.Duration, len(last))
 	for node, at := range last {

@@ -85,9 +85,9 @@ func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	return answer, err
 }
 
-// readHistory answers a [workercmd.ReadHistory]. It reads the failover log first and the seqnos
-// second. So if the log changes in between, the seqnos are newer than the log that is returned, and
-// never older.
+// readHistory returns a copy's failover log and seqnos, in reply to a [workercmd.ReadHistory]. The
+// two take separate requests. The log is read first, so the seqnos are always at least as recent as
+// the log.
 func (w *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
 	node, incarnation, err := w.nodes.main.Pin(ctx)
 	if err != nil {
@@ -133,8 +133,9 @@ func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (workercmd
 	return workercmd.Digest{High: high, UUID: uuid, Digest: stats["digest"], Inside: end > high}, nil
 }
 
-// replicationOf returns the producer of one copy, or why it has none. conn is the connection that
-// carries the vbucket.
+// replicationOf reports which producer is streaming a vbucket to this node or, if none is, what is
+// wrong. There can be several connections to a producer, and the last argument says which of them
+// the vbucket is assigned to.
 func replicationOf(status dcp.Status, vb uint16, conn int) workercmd.Replication {
 	r := workercmd.Replication{Wanted: status.Desired[vb]}
 	for _, link := range status.Links {

@@ -14,15 +14,15 @@ import (
 type Record struct {
 	Bucket, Node string
 	Status       dcp.Status
-	// Flights has the flight recorder of each of Status.Links. They are empty unless they were
-	// asked for.
+	// Flights has the latest control frames and state changes of each connection in Status.Links, in
+	// the same order. It is only filled in if the caller of [Pool.Records] asks for it.
 	Flights [][]dcp.FlightEvent
 	Err     error
 }
 
-// Records returns a record for each bucket on each of its nodes, sorted. The replications are
-// queried in parallel, so any that hang delay the result by at most one query timeout, if a timeout
-// is set.
+// Records returns the status of the replications into each node, sorted by bucket and node. All
+// replications are queried in parallel, under one query timeout (if one is configured). So several
+// that hang delay the result no more than one does.
 func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	var records []Record
 	var handles []Replications
@@ -43,9 +43,10 @@ func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	return records
 }
 
-// Orphaned returns, by bucket, the vbuckets whose stream is missing and won't be reopened
-// automatically, because that is up to the owner that controls the stream: see
-// [dcp.Status].Orphaned. Workers that do not answer before ctx ends are left out.
+// Orphaned returns, by bucket, the vbuckets whose streams have ended and won't be reopened
+// automatically. An operation such as a move has taken control of each of these streams, and has to
+// reopen it itself: see [dcp.Status].Orphaned. Workers that don't answer before ctx ends are left
+// out.
 func (p *Pool) Orphaned(ctx context.Context) map[string][]uint16 {
 	orphaned := map[string][]uint16{}
 	for _, record := range p.Records(ctx, false) {

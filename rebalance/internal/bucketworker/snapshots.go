@@ -34,12 +34,16 @@ import (
 // Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
 // streams. An ephemeral replica has no disk to fall back on, so without a proof it counts as empty.
 
-// snapshotReading is a reading of some copies, with the state of their streams.
+// snapshotReading is the result of one query for the states and seqnos of a node's copies. It also
+// notes the state of their streams at that time, so that it can be compared with a later query.
 type snapshotReading struct {
 	client *kv.Client
-	// The field resets counts the commands that have finished so far and may have deleted or rolled
-	// back a copy: see [copyResets]. The field requests counts the stream requests of each vbucket.
-	// Both counts are taken before the engine is queried.
+	// These two counters are sampled before the engine is queried, so that later readings can tell
+	// what has happened since:
+	//
+	//   - resets is the number of finished commands that may have deleted or rolled back a copy. See
+	//     [copyResets].
+	//   - requests is the number of stream requests for each vbucket.
 	resets   uint64
 	requests map[uint16]uint64
 	// live are the vbuckets that had a live stream when the reading began, and no pending request
@@ -47,27 +51,28 @@ type snapshotReading struct {
 	live     map[uint16]bool
 	previous *snapshotReading
 	copies   map[uint16]kv.VBucketInfo
-	// marked records the vbuckets whose newest snapshot marker is known to have arrived on their
-	// current live stream, rather than on an earlier one.
+	// marked is true for a vbucket if its newest snapshot marker is known to have come over the
+	// current stream. If it isn't, the snapshot end that the engine reports may be left over from an
+	// earlier stream, and proves nothing.
 	marked map[uint16]bool
 }
 
-// copyResets tracks the resets of one copy: the commands that may delete it or roll it back.
+// copyResets keeps track of the commands that may delete one copy or roll it back. Such a command
+// is called a reset. After a reset, earlier readings of the copy no longer prove anything.
 type copyResets struct {
 	running int
-	// The field last tells when this copy's latest reset finished, relative to other events. The
-	// tracker counts the finished resets of all copies, and this field has the value of that count
-	// just after the reset.
+	// last is the sequence number of this copy's latest finished reset. The tracker numbers the
+	// resets of all copies in the order in which they finish.
 	last uint64
-	// failed means that a command to delete or roll back the copy has failed, for example by a
-	// timeout. The engine may still carry that command out later, unless the copy has had a live
-	// stream since.
+	// failed means that a command to delete or roll back the copy has returned an error, such as a
+	// timeout. The engine may still carry that command out. We can only rule that out once the copy
+	// has a live stream again.
 	failed bool
 }
 
-// snapshotTracker works out up to which seqno each replica is complete, by comparing successive
-// readings. That seqno may be higher than a single reading could prove. It is safe for concurrent
-// use.
+// snapshotTracker works out, for each replica, the highest seqno up to which it has received whole
+// DCP snapshots. The engine doesn't report that seqno for data that is only in memory, so the
+// tracker deduces it by comparing successive queries. It is safe for concurrent use.
 type snapshotTracker struct {
 	mu     sync.Mutex
 	ended  uint64
@@ -138,12 +143,12 @@ func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotR
 	return r
 }
 
-// finish completes the reading r with copies, the engine's answer. Wherever an earlier reading
-// proves that a copy is complete up to a higher seqno, finish raises its CompleteSeqno in place. It
-// keeps the answer for comparison with the next reading.
+// finish adds the engine's reply to a reading that [snapshotTracker.begin] has started, and keeps
+// the reading for comparison with the next one. It also updates the reply in place: a copy's
+// CompleteSeqno is raised if an earlier reading proves that the copy has whole snapshots up to a
+// higher seqno.
 //
-// The argument status is the status of the replications, and must have been read after the engine
-// answered.
+// The caller must fetch the status of the replications after the engine has replied.
 func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucketInfo, status dcp.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,8 +185,8 @@ func (t *snapshotTracker) finishBuilt(r *snapshotReading, vb uint16, info kv.VBu
 	t.built[vb] = &snapshotReading{client: r.client, resets: r.resets, copies: map[uint16]kv.VBucketInfo{vb: info}}
 }
 
-// hasOnlyGrown reports whether the copy of vb still contains every change that it had at the
-// earlier reading, which may be nil.
+// hasOnlyGrown reports whether a copy is certain to have lost no changes between two readings, for
+// example through a restart or a rollback. It returns false if the earlier reading is nil.
 func (t *snapshotTracker) hasOnlyGrown(vb uint16, earlier, later *snapshotReading) bool {
 	if earlier == nil || later.client == nil || earlier.client != later.client {
 		return false

@@ -15,15 +15,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// openStreams executes a [workercmd.OpenStreams], which is the last command of a repair.
+// openStreams opens replication streams at the end of a repair: see [workercmd.OpenStreams].
 //
-// A vbucket whose stream has crashed a connection is in quarantine. Its stream is only scheduled to
-// open later, and the command doesn't wait for it. There are two exceptions, in which the stream is
-// requested at once:
-//   - The stream would roll the replica back. The request is then refused, and that refusal is
-//     needed to make the janitor compare the copies again.
-//   - The command allows its streams to roll copies back. That permission rests on the janitor's
-//     comparison of the copies, which could be out of date later.
+// If a vbucket's stream has crashed a connection before, the vbucket is quarantined. Its stream is
+// then only scheduled to open later, and openStreams doesn't wait for it. But in two cases the
+// stream is requested at once, despite the quarantine:
+//
+//   - The stream is known to need a rollback that the command doesn't allow. The request will be
+//     refused, and the janitor needs that refusal as its cue to compare the copies again.
+//   - The command allows rollbacks. The janitor has allowed them after comparing the copies, and
+//     that comparison could be out of date by the time the quarantine ends.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
@@ -34,8 +35,8 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	}
 	for _, link := range status.Links {
 		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) {
-			// The link is waiting for a restarted node to admit clients. The repair has just
-			// admitted them, so the link can retry now.
+			// This connection has failed because a restarted node wasn't accepting clients yet. The
+			// repair has just enabled traffic, so cut the backoff short.
 			w.replications.Returned(link.Producer)
 			w.replications.Returned(w.node)
 		}
@@ -66,12 +67,15 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	return w.replications.ResumeLater(ctx, r.Epoch, quarantined)
 }
 
-// resume opens streams without rolling a copy back. If a stream still has no connection after the
-// command's ConnectTimeout, resume reports it as failed, although the attempts to open it continue
-// in the background.
+// resume opens streams, but doesn't let them roll a copy back.
 //
-// resume keeps waiting for the streams that do have a connection. If those were still opening when
-// the next epoch began, that epoch would reset their connection, although it is merely slow.
+// The command's ConnectTimeout only applies to streams whose producer can't be reached. When it
+// expires, they are reported as failed, although the attempts to open them continue in the
+// background.
+//
+// Streams that do have a connection are waited for beyond that timeout. If resume returned while
+// they were still opening, the start of the next epoch would reset a connection that is merely
+// slow.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
@@ -92,9 +96,9 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 		return err
 	}
 
-	// The check above has cancelled Resume, so we have no results for the streams that do have a
-	// connection. Call Resume again for those streams, because the janitor needs to know which of
-	// them would roll back.
+	// Some streams had no connection when the timeout expired, so Resume was cancelled. That has also
+	// lost the results for the other streams. The janitor needs to know which of those would roll
+	// back, so call Resume again just for them.
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError
@@ -135,10 +139,12 @@ const (
 	closeAttempts = 3
 )
 
-// endStreams executes a [workercmd.EndStreams]. It closes the producers' connections first, because
-// closing a single stream needs both nodes, and a failed-over producer may not respond. A producer
-// that is still alive may reconnect meanwhile, so endStreams then also closes any restored streams
-// in the normal way.
+// endStreams ends all streams from some producers: see [workercmd.EndStreams].
+//
+// Closing a stream in the normal way needs the producer's cooperation, and a failed-over producer
+// may not respond. So endStreams first closes the whole connections. If a producer is still alive,
+// its streams may be reopened automatically right afterwards, so endStreams then closes any such
+// streams in the normal way.
 func (w *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, w.Limit(r))
 	defer cancel()
@@ -192,10 +198,12 @@ func (w *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) 
 // a closed connection.
 const confirmTimeout = time.Second
 
-// breakLink closes the connection of one replication. It doesn't require the consumer's engine to
-// confirm that the streams have ended, because that takes a new DCP connection, which may hang even
-// while the engine answers everything else. Without the confirmation, the engine may still apply
-// frames that it has received. But it can't acknowledge them, so no durable write depends on them.
+// breakLink closes the connection of one replication.
+//
+// It gives the consumer's engine a short time to confirm that the streams have ended, but also
+// succeeds without that confirmation. Confirming takes a new DCP connection, which may hang even on
+// an engine that answers everything else. At worst, the engine goes on to apply some frames that it
+// has already received. It can no longer acknowledge them, so no durable write depends on them.
 func (w *worker) breakLink(ctx context.Context, l dcp.ReplicationStatus) error {
 	for {
 		waiting, cancel := context.WithTimeout(ctx, confirmTimeout)

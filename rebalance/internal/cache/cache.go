@@ -76,7 +76,8 @@ type Process struct {
 	Nodes   *nodes.Nodes
 	Log     *slog.Logger
 
-	// caches is keyed by bucket name. It belongs to the running check.
+	// caches has the state of each cache, by bucket name. It needs no lock, because only one check
+	// runs at a time, and nothing else uses the map meanwhile.
 	caches map[string]*cacheState
 }
 

@@ -10,14 +10,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// tombstonePercents has, for each of [settings.CacheAges], the percentage of the quota that
-// tombstones must use for that age to apply.
+// tombstonePercents has the thresholds for shortening the purge age. Once tombstones use
+// tombstonePercents[i] percent of the quota, the age at the same index in [settings.CacheAges]
+// applies.
 var tombstonePercents = [len(settings.CacheAges)]uint64{0, 6, 8, 10, 12, 16}
 
-// pinnedPerTombstone weighs pinned documents against tombstones when the purge age is chosen: this
-// many bytes of pinned documents count as one byte of tombstones. A document is pinned if it can't
-// be evicted until the prepare of its durable write has been purged. Unlike tombstones, such
-// documents are still of use to clients, so they may take about half of the quota.
+// pinnedPerTombstone is how many bytes of pinned documents count as one byte of tombstones when the
+// purge age is chosen.
+//
+// A durable write pins its document: the document can't be evicted until the write's prepare has
+// been purged. So a shorter purge age frees this memory too. Pinned documents weigh less than
+// tombstones because clients can still read them. With this value, they may fill about half of the
+// quota.
 const pinnedPerTombstone = 3
 
 // Watermarks are percentages of the quota. The defaults are those of the engines.
@@ -28,17 +32,17 @@ const (
 )
 
 const (
-	// lengthenAfter is how long the tombstones' memory usage must stay low before the purge age is
-	// raised by one step.
+	// lengthenAfter is how long tombstones must use little memory before the purge age is raised by
+	// one step.
 	//
-	// The delay is long because a short age makes the engine purge tombstones, so their usage drops
-	// at once although the load hasn't changed. If the age were raised after each such drop, and
-	// the manager then went away, the cache would be left with an age that is too long for its
-	// load.
+	// The delay is long because low usage may only be the effect of the short purge age, and not of a
+	// lighter load. Raising the age promptly would make it swing up and down. If the manager went
+	// away while the age was up, the cache would be stuck with an age that is too long for its load.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter is how long a node that isn't full must be crowded (its replicas don't fit into
-	// its quota) before the nodes with those replicas' actives are made to evict. It spans two
-	// health checks, because replicas shrink a little later than their actives.
+	// crowdedAfter is how long a node's replicas may exceed its quota before we shrink them, by
+	// making the nodes with their actives evict documents. The delay spans two health checks, because
+	// replicas shrink a little later than their actives anyway. There is no delay if the node is
+	// completely full.
 	crowdedAfter = 3 * time.Second
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
@@ -52,11 +56,12 @@ const (
 // facts describe a cache at one time.
 type facts struct {
 	at time.Time
-	// quota is the bucket's quota in the store. hasOwnAge means that the user has set the purge age
-	// of tombstones.
+	// quota is the bucket's memory quota, as recorded in the store. hasOwnAge means that the user has
+	// set the purge age of tombstones, so we must leave it alone.
 	quota     uint64
 	hasOwnAge bool
-	// target is nil unless a rebalance has begun.
+	// chains is the bucket's current map. target is the map that a rebalance is moving to, or nil if
+	// no rebalance has begun.
 	chains, target vbmap.Map
 	// nodes has the servers that are up.
 	nodes map[string]health.Memory
@@ -78,9 +83,9 @@ type change struct {
 	age       time.Duration
 	low, high int
 	quota     uint64
-	// restoresQuota means that the engine's quota, which was raised for a moment, should go back to
-	// the bucket's stored quota. The machine keeps asking for that until [machine.handleRestored]
-	// tells it that the reset has succeeded.
+	// restoresQuota means that a temporary increase of the engine's quota should end, and the engine
+	// should get the bucket's stored quota back. It is set in every decision until
+	// [machine.handleRestored] reports that this has been done.
 	restoresQuota bool
 }
 
@@ -89,14 +94,14 @@ type change struct {
 type machine map[string]*nodeState
 
 type nodeState struct {
-	// last is the previous change, which the health checks may not show yet.
+	// last is the change that the previous decision has asked for. The health checks may not show its
+	// effect yet, so it is remembered to avoid sending it twice in a row.
 	last change
 	// ageNeeded is the last time at which the node needed a purge age as short as its current one.
 	// watermarksNeeded is the last time at which it needed watermarks as low as its current ones. A
 	// setting is only raised again once it hasn't been needed for a while.
 	ageNeeded, watermarksNeeded time.Time
-	// roomy is the last time at which the node's replicas fitted into its quota, or more precisely,
-	// at which [facts.isCrowded] was false.
+	// roomy is when the node last had enough room for its replicas, according to [facts.isCrowded].
 	roomy time.Time
 	// The field relieved is when the nodes that replicate to this node were last made to evict
 	// documents, in order to shrink this node's replicas. The field items is this node's document
@@ -109,7 +114,8 @@ type nodeState struct {
 	isExtended bool
 }
 
-// decide returns the changes by node.
+// decide returns, by node, the settings that have to change: the purge age, the watermarks or the
+// quota. Nodes that need no change are left out.
 func (m machine) decide(f facts) map[string]change {
 	maps.DeleteFunc(m, func(name string, n *nodeState) bool { _, up := f.nodes[name]; return !up && !n.isExtended })
 	crowding, cuts := map[string]bool{}, map[string]int{}
@@ -201,9 +207,12 @@ func (n *nodeState) nextAge(f facts, memory health.Memory) time.Duration {
 	return 0
 }
 
-// nextWatermarks returns the node's new watermarks, or zeros if they don't change. The argument cut
-// is how much the node must evict from its actives, as a percentage of the quota, so that their
-// replicas fit on other nodes. It is 0 if no eviction is needed.
+// nextWatermarks returns the node's new watermarks, or zeros if they should stay as they are.
+//
+// If other nodes have no room for the replicas of this node's actives, this node has to evict
+// documents. The last argument says how much, as a percentage of the quota, and the watermarks are
+// lowered accordingly. If it is 0, watermarks that were lowered earlier gradually return to their
+// defaults.
 func (n *nodeState) nextWatermarks(f facts, memory health.Memory, cut int) (low, high int) {
 	high = memory.Ephemeral.HighWatermark
 	switch {

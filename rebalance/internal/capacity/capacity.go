@@ -138,8 +138,8 @@ func (b *Bucket) size(vb uint16) (s Size, known bool) {
 	return s, known
 }
 
-// memory checks the room in a bucket's quota. grows is false if the node won't need more memory
-// than it does now.
+// memory checks whether a node has enough memory for its future copies of the bucket. The second
+// result reports whether the node will need more memory than it uses now.
 func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, grows bool) {
 	r = cluster.NodeRoom{Node: node, Resource: cluster.MemoryResource, Bucket: b.Name, Verdict: cluster.RoomEnough}
 	m := has.Usage.Memory
@@ -181,9 +181,12 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	return r, max(needs, g.memory) > 0 || !g.known
 }
 
-// evictions estimates how many documents a cache deletes to bring a node down to its low watermark.
-// All copies of a vbucket shrink together, so the vbucket's documents are divided equally among its
-// copies, to count each only once.
+// evictions estimates how many documents a cache will delete to bring a node down to its low
+// watermark.
+//
+// Deleting a document removes it from all copies of its vbucket. So that it isn't counted once for
+// each copy, a node is only charged its share: with three copies, a third of the vbucket's
+// documents.
 func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
 	var documents float64
 	for vb, chain := range b.Target {
@@ -272,10 +275,13 @@ func QuotaWarning(m health.Memory, quota uint64) string {
 // checkpoints and values.
 const keysShare = 50
 
-// QuotaForReplicas returns 0 if the given number of nodes have enough memory for all replicas of b.
-// Otherwise it returns a quota, rounded to whole MiB, that leaves a fifth to spare. Unlike [Judge],
-// it needs neither a plan nor a query, because it assumes that all copies have the same size.
-// Diverged copies count towards the memory too.
+// QuotaForReplicas recommends a higher memory quota if a bucket with all its replicas wouldn't fit
+// on the given number of nodes. The recommended quota is rounded up to whole MiB, and leaves 20%
+// free. The result is 0 if the current quota is enough.
+//
+// This is a rougher estimate than that of [Judge]: it assumes that all copies have the same size,
+// and so needs no rebalance plan and no queries. It includes the memory of the diverged copies that
+// nodes are keeping.
 func QuotaForReplicas(b cluster.BucketStatus, nodes int, memoryOn func(node string) health.Memory) int64 {
 	diverged, mostDiverged := map[string]int{}, 0
 	for _, c := range b.KeptChanges {

@@ -8,14 +8,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CommandedAutoFailover has the settings that an operator has set by a command. The field Instead
-// has the configured settings that the command has overridden. The command's settings only apply
-// for as long as the configured settings still equal Instead: a later change of the configuration
-// wins.
+// CommandedAutoFailover holds the settings for automatic failover that an operator has made with a
+// command. They override the settings in the configuration, but only until those are edited. To
+// detect such an edit, the field Instead records the configured settings at the time of the
+// command.
 //
 // If the store is replaced with an older copy, the settings in that copy apply again, and the
-// status shows them. Those outdated settings can't cause a failover in a bucket that is held, which
-// means that the nodes have a newer map than the store.
+// status shows them. They can't cause a failover in a bucket whose nodes have a newer map than the
+// store, because the manager leaves such a bucket alone.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -112,9 +112,11 @@ func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents[incident].Steps = steps
 }
 
-// Begin adds an incident, and returns its index. If the list is full, Begin prefers to drop an old
-// planned handover rather than the oldest incident, so that a round of reboots doesn't erase the
-// record of a failure.
+// Begin adds an incident to the history, and returns its index.
+//
+// If the history is full, one incident is dropped. If possible, that is the oldest planned handover
+// that is over or was refused, so that a round of reboots doesn't push out the record of a real
+// failure. If there is no such handover, it is the oldest incident.
 func (h *Healing) Begin(nodes []string) int {
 	isOldHandover := func(i cluster.Incident) bool {
 		return i.Planned && (i.Refused != "" || !slices.ContainsFunc(i.Nodes, h.Expects))

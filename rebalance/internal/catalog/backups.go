@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restoreRetention is how long an unfinished restore may be repeated. After that time, the
-// documents in the cluster were probably written by applications rather than by the restore.
+// restoreRetention is how long an interrupted restore of a backup can be run again, although the
+// buckets are no longer empty. After that time, the documents in them probably come from
+// applications rather than from the first attempt.
 const restoreRetention = 7 * 24 * time.Hour
 
 // UnfinishedRestore returns the marker of an unfinished restore, unless the marker has expired.

@@ -106,8 +106,8 @@ func Needs(doc store.BucketDoc, node string) bool {
 	return slices.Contains(doc.Servers, node) || slices.Contains(doc.Map.Nodes(), node) || slices.Contains(doc.Target.Nodes(), node)
 }
 
-// RecordLimit is the timeout for each access to the store, so that a store that hangs can't block
-// an operation from ending.
+// RecordLimit is the timeout for reading or writing a record in the store. Without it, a hanging
+// store would keep an operation from ever ending.
 const RecordLimit = 5 * time.Second
 
 // InMaps returns the subset of nodes that appear in a map. That includes a failed-over node that

@@ -35,8 +35,9 @@ func WriteJSON(ctx context.Context, s store.Store, key string, doc any, revision
 	return s.CompareAndSet(ctx, key, value, revision)
 }
 
-// ReplaceJSON is like [WriteJSON] for whatever revision key has now. It only conflicts with a
-// concurrent write.
+// ReplaceJSON stores a document, overwriting any previous value. Unlike [WriteJSON], it takes no
+// expected revision, but reads the current one first. So it only fails with a conflict if somebody
+// else writes the key between that read and its own write.
 func ReplaceJSON(ctx context.Context, s store.Store, key string, doc any) error {
 	_, revision, err := s.Get(ctx, key)
 	if err = IgnoreNotFound(err); err == nil {
@@ -91,13 +92,16 @@ func (c *Cached[T]) Save(ctx context.Context, next T) error {
 	}
 }
 
-// MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager
-// with a slower clock doesn't reopen it.
+// MaintenanceWindow stores the cluster's maintenance window. Once the window has expired it is
+// erased, or else a later manager whose clock is behind would consider it open again.
 //
-// An older copy of the store may have a window that an operator has since closed. That window is
-// kept, for two reasons: it ends at its stored time anyway, and operators move a store during a
-// window. A window that was opened after the copy was made is lost, so the manager repairs and
-// fails over as usual.
+// If the store is replaced with an older copy, the window in that copy applies:
+//
+//   - A window that an operator has since closed opens again, until its stored end time. It isn't
+//     discarded, because operators open a window in order to move the store, and that window has to
+//     survive the move.
+//   - A window that was opened after the copy was made is lost, so the manager repairs and fails
+//     over as usual.
 type MaintenanceWindow struct {
 	kept   *Cached[cluster.Maintenance]
 	saving sync.Mutex

@@ -66,16 +66,17 @@ const (
 type ClusterDocument struct {
 	Schema  int              `json:"schema"`
 	Members []cluster.Member `json:"members"`
-	// Failover is nil if there is none to resume.
+	// Failover records a failover that has begun but not finished, so that the next manager can
+	// resume it. It is nil if there is none.
 	Failover *Failover `json:"failover,omitempty"`
 	// Configured lists the nodes of the most recent configuration that listed any nodes.
 	Configured []cluster.Node `json:"configured,omitempty"`
 	// Moved lists the members whose new addresses or groups have not been published yet.
 	Moved []string `json:"moved,omitempty"`
-	// Discarded lists, for each member, the buckets in which the member's diverged copies have been
-	// deleted with an operator's permission. The permission can only be used once in each bucket,
-	// so it no longer applies to these buckets. A member's entries are removed once the permission
-	// has ended for all buckets.
+	// Discarded tracks where an operator's permission to delete a member's diverged copies has been
+	// used up. The permission is given for all buckets, but can only be used once in each. An entry
+	// names a member and a bucket in which it has been used. When the permission ends altogether, the
+	// member's entries are removed.
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents lists the agents that have not been notified yet that their node no longer uses
 	// them.
@@ -116,8 +117,9 @@ func (d *ClusterDocument) AfterRestore() {
 	}
 }
 
-// discarded is an entry of [ClusterDocument].Discarded. It names a member, and a bucket in which
-// the permission to delete that member's diverged copies has been used up.
+// discarded records that a member's diverged copies of a bucket have been deleted with an
+// operator's permission, so the permission no longer applies to that bucket. See
+// [ClusterDocument].Discarded.
 type discarded struct {
 	Bucket string `json:"bucket"`
 	Node   string `json:"node"`
@@ -132,11 +134,13 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	d.Members[i].Node = node
 }
 
-// Diff compares the configured nodes with the members. It returns the configured nodes that are not
-// members, and those whose settings differ from the member's. The most recent change wins. If a
-// node's configuration is the same as last time, any difference must come from a command that has
-// changed the member since, so Diff doesn't report it. If keepRemoved is set, Diff likewise doesn't
-// report a node that a command has removed.
+// Diff finds the changes that the configuration calls for. It returns the configured nodes that
+// aren't members yet, and those whose settings differ from the member's.
+//
+// A member can be changed both in the configuration and by a command, and the later change wins. So
+// if a node's configuration is the same as last time, Diff assumes that a command has caused the
+// difference, and doesn't report it. A node that a command has removed is an exception: it is
+// reported as missing, unless keepRemoved is set.
 func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
 	for _, node := range configured {
 		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
@@ -240,11 +244,11 @@ func (d *ClusterDocument) RecentlyDeleted(now time.Time) []cluster.DeletedDocume
 	return slices.DeleteFunc(slices.Clone(d.Deleted), func(s cluster.DeletedDocuments) bool { return now.Sub(s.At) > savedRetention })
 }
 
-// RecordDeleted records the file in which the keys of some deleted documents were saved.
+// RecordDeleted records that some documents were deleted, and which file lists their keys.
 //
-// The deleted documents may survive in a saved copy of their vbucket. So RecordDeleted also records
-// the whole copies of that bucket that were recently saved from the nodes in the argument holders.
-// These are the other nodes that had the documents' vbuckets.
+// It also records where the documents might still be found. For that, the caller names the other
+// nodes that had copies of the documents' vbuckets. If whole copies of the bucket's vbuckets were
+// recently saved to files from those nodes, the record points to these files.
 func (ms *Members) RecordDeleted(ctx context.Context, holders []string, deleted cluster.DeletedDocuments) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		deleted.Copies = slices.DeleteFunc(doc.RecentlySaved(deleted.At), func(s cluster.SavedChanges) bool {

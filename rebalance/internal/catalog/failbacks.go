@@ -14,8 +14,9 @@ type Failback struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
-// ExpectFailback is like [Healing.AddFailback], but for actives that were lost in a crash. It also
-// counts the crash, unless the node was already waiting for a failback.
+// ExpectFailback records that a node has lost active vbuckets in a crash, and should get them back:
+// see [Healing.AddFailback]. It also adds the crash to the node's count of crashes, unless the node
+// was already waiting to get vbuckets back.
 func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	waiting := len(h.FailbackNodes())
 	h.AddFailback(demoted)

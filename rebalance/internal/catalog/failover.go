@@ -8,7 +8,8 @@ import (
 // release 0.8 recognises automatic failovers by it.
 const AutomaticOrigin = "automatic failover"
 
-// FailoverKind says what has started a failover. Unlike Who, callers can't set it.
+// FailoverKind says what has started a failover. The manager sets it itself, so it is more reliable
+// than the request's field Who, in which callers can put any text.
 type FailoverKind string
 
 const (

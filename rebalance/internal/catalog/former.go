@@ -8,8 +8,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// These limits apply to the number of former agents, and likewise of former engines. Addresses that
-// never respond again would otherwise pile up.
+// These constants limit how many [FormerAgent] records are kept, for each node and in total. The
+// same limits apply to [FormerEngine] records. Without them, the records of addresses that never
+// respond again would pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
 // FormerAgent is an agent that may not have been notified yet that its node no longer uses it.
@@ -26,16 +27,18 @@ type FormerEngine struct {
 	SystemPort int    `json:"system_port,omitempty"`
 }
 
-// OldStreams describes a bucket's replication streams whose source may be an outdated engine: one
-// that still runs at an address that its node has moved away from. Producers lists the nodes that
-// have moved. Consumers lists the nodes that have yet to close their streams from those old
-// engines.
+// OldStreams tracks the replication streams of a bucket that have to be closed after nodes have
+// changed their addresses. An engine may still be running at a node's old address, and streaming to
+// replicas. Producers lists the nodes whose addresses have changed. Consumers lists the nodes that
+// have yet to close their streams from the old addresses.
 type OldStreams struct {
 	Producers []string `json:"producers"`
 	Consumers []string `json:"consumers"`
 }
 
-// SetAgent records that a node's agent was replaced or removed.
+// SetAgent updates FormerAgents when a node's agent is replaced or removed. The old agent is added
+// to the list, so that it will be told that the node no longer uses it. The new agent is taken off
+// the list, in case the node has used it before.
 func (d *ClusterDocument) SetAgent(node, was, current string) {
 	if was == current {
 		return
@@ -47,8 +50,9 @@ func (d *ClusterDocument) SetAgent(node, was, current string) {
 	d.FormerAgents = others
 }
 
-// AbandonEngine records that a node has moved away from an address, and may have another engine
-// now. buckets are all buckets of the cluster.
+// AbandonEngine records a node's old address when the node gets a new one, because an engine may
+// still be running there. It also records, for each of the node's buckets, that all servers have to
+// close their streams from that engine. The caller must pass all buckets of the cluster.
 func (d *ClusterDocument) AbandonEngine(was cluster.Node, buckets []store.BucketDoc) {
 	former := FormerEngine{was.Name, was.Addr, was.SystemPort}
 	others := slices.DeleteFunc(slices.Clone(d.FormerEngines), func(f FormerEngine) bool { return f == former })

@@ -14,15 +14,17 @@ import (
 type Leaving struct {
 	Rebalance string   `json:"rebalance_id"`
 	Nodes     []string `json:"nodes"`
-	// Keep and Buckets are as in the request. Keep is empty for a graceful failover, whose nodes
-	// keep their copies.
+	// Keep lists the nodes that should hold data after the rebalance. It is empty for a graceful
+	// failover, in which the leaving nodes keep their copies. Buckets lists the buckets that are
+	// rebalanced, and is empty if all are.
 	Keep    []string `json:"keep,omitempty"`
 	Buckets []string `json:"buckets,omitempty"`
 	// Remove means that the nodes also leave the cluster.
 	Remove bool `json:"remove,omitempty"`
 }
 
-// Emptying returns the nodes that should lose their copies.
+// Emptying returns the nodes that the rebalance moves all data off. It returns nil for a graceful
+// failover, in which the leaving nodes keep their copies.
 func (l Leaving) Emptying() []string {
 	if len(l.Keep) == 0 {
 		return nil
@@ -30,8 +32,9 @@ func (l Leaving) Emptying() []string {
 	return l.Nodes
 }
 
-// From returns the nodes that should leave the bucket, given its current servers. It returns nil
-// until the servers include all the nodes that are to receive the leaving nodes' data.
+// From returns the nodes whose data should be moved away in one bucket, given the bucket's current
+// servers. It returns nil if the rebalance doesn't cover the bucket, or if some node that is to
+// receive the data isn't one of the bucket's servers yet.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if (len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket)) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

@@ -35,15 +35,16 @@ type Members struct {
 
 	mu   sync.RWMutex
 	list []cluster.Member
-	// The field tried lists the nodes that [Members.Try] has made reachable for a while, so that
-	// the manager can contact them before it stores a change. Each is either a node that is about
-	// to be added, or a member with new settings. Such a member is listed under a temporary name,
-	// because its real name still refers to its old settings.
+	// tried has the temporary entries that [Members.Try] has added, by name. They let the manager
+	// contact a node before it stores a change, such as a new member or a member's new address. In
+	// the second case the entry has a temporary name, because the real name still leads to the old
+	// address.
 	tried map[string]triedNode
 	// latest is the latest document seen, and revision its revision.
 	latest   *ClusterDocument
 	revision uint64
-	// keepRemoved is as in the configuration.
+	// keepRemoved means that a removed node isn't added again just because the configuration still
+	// lists it.
 	keepRemoved bool
 }
 
@@ -53,7 +54,8 @@ type triedNode struct {
 	own string
 }
 
-// NewMembers returns a directory with the nodes of a configuration.
+// NewMembers returns a [Members] that starts out with the configured nodes, all active.
+// [Members.Load] adds what the store knows.
 func NewMembers(c cluster.Config) *Members {
 	ms := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}, tried: map[string]triedNode{}}
 	ms.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
@@ -249,8 +251,11 @@ func (ms *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	return ms.Named(names)
 }
 
-// Try makes a node reachable through the directory until done is called. If the node has a
-// temporary name, own is its real name.
+// Try temporarily registers a node, so that the manager can connect to it by name without making it
+// a member. Calling the returned function removes the node again.
+//
+// To try out new settings for an existing member, register them under a temporary name, and pass
+// the member's real name as the second argument.
 func (ms *Members) Try(node cluster.Node, own string) (done func()) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -297,7 +302,8 @@ func (ms *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 }
 
 // RecordFailover marks the nodes as failed over, and records the failover so that it can be
-// resumed. If the function also is not nil, its change is stored in the same write.
+// resumed. The last argument is an optional edit of the [Healing] state, which is stored in the
+// same write.
 func (ms *Members) RecordFailover(ctx context.Context, request Failover, also func(*Healing)) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		if also != nil {
@@ -345,10 +351,10 @@ func (ms *Members) MayDiscard(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := ms.Member(name); return m.DiscardDiverged })
 }
 
-// EndDiscard withdraws the permission to delete the given nodes' diverged copies in some buckets,
-// once a rebalance has completed those buckets. The argument buckets lists them, and the argument
-// others lists the rest of the cluster's buckets. When no bucket is left to which a node's
-// permission applies, the permission is removed altogether.
+// EndDiscard is called when a rebalance has completed some buckets. It withdraws, for these
+// buckets, the operator's permission to delete the given nodes' diverged copies. Once a node's
+// permission has been withdrawn for every bucket, it is removed altogether. So that EndDiscard can
+// tell when that is, the last argument must list the cluster's remaining buckets.
 func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -400,8 +406,9 @@ func (ms *Members) Discarding(ctx context.Context, bucket string) (nodes []strin
 	return nodes, err
 }
 
-// Load merges the members of the store and of the configuration. Failed-over members
-// stay failed over.
+// Load reads the members from the store, applies any additions and changes from the configuration,
+// and stores the result. A failed-over member stays failed over, even if the configuration lists
+// it.
 func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 	docs, err := buckets.List(ctx)
 	if err != nil {

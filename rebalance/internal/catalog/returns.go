@@ -9,9 +9,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// PendingReturn is a node that was failed over automatically, and that no operator's command has
-// touched since. If the node is an active member, it has been added back automatically, and its
-// rebalance is still to be completed.
+// PendingReturn records that the manager has failed a node over automatically, and may add it back
+// when it recovers. An operator's command about the node normally deletes the record. Otherwise the
+// record lasts until the node has been added back and its rebalance is complete, so the node may
+// already be an active member again.
 type PendingReturn struct {
 	Node string `json:"node"`
 	// Since is the time of the failover, and identifies it.
@@ -20,11 +21,11 @@ type PendingReturn struct {
 	Earlier int `json:"earlier,omitempty"`
 	// Planned means that the failover was part of a handover.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets that the node doesn't have to rejoin, because it wasn't serving
-	// them, wasn't failed over in them, or has already rejoined them.
+	// Without lists the buckets that are left out when the node is added back. A bucket is listed if
+	// the node wasn't serving it, if the failover skipped it, or if the node has already rejoined it.
 	//
-	// The list is safe under older managers too. Every release that can add nodes back
-	// automatically preserves it, and doesn't discard the node's copies of these buckets.
+	// An older manager can safely take over: every release that adds nodes back automatically
+	// preserves this list, and keeps the node's copies of these buckets.
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`
@@ -32,15 +33,16 @@ type PendingReturn struct {
 	// having the rebuild stopped so that it can be added back. That is the case if the rebuild has
 	// already been stopped for this node once, or if the node no longer has its data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
-	// Known lists the data losses and the sets of saved changes that were already on record before
-	// the failover, so that they can be distinguished from later ones. Each is identified by its
-	// timestamp. The timestamps are only compared for equality: see [PendingReturn.Precedes].
+	// Known has the timestamps of the data losses and saves of diverged changes that were already on
+	// record when the node was failed over. Any loss or save that isn't listed must have happened
+	// later: see [PendingReturn.Precedes].
 	Known []time.Time `json:"known,omitempty"`
 }
 
-// Precedes reports whether the failover happened before the loss or the saved changes with the
-// timestamp at. It looks the timestamp up in Known instead of comparing times, because clocks may
-// differ.
+// Precedes reports whether the node's failover happened before a data loss, or before a save of
+// diverged changes. That event is identified by its timestamp. The timestamp may come from another
+// manager's clock, so it isn't compared with the time of the failover. Instead, the event counts as
+// later unless Known lists it.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover or a crash of a node.
@@ -71,13 +73,12 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
-// AwaitedBy returns the nodes in failedOver that the bucket still depends on, and is waiting for.
-// There are two cases:
+// AwaitedBy returns those of the given failed-over nodes that are still part of a bucket, and may
+// serve it whenever they are up. That can be so for two reasons:
 //
-//   - The node's failover has skipped this bucket. The node therefore still serves the bucket
-//     whenever it is up.
-//   - The node's copies of the bucket are proved to be gone, but the node hasn't left the bucket
-//     yet. Such a node can safely keep serving, because it has no outdated copy.
+//   - The node's failover has skipped this bucket, which is now waiting for the node to come back.
+//   - The node is known to have lost its copies of the bucket, but hasn't been removed from the
+//     bucket yet. It is safe to let it serve, because it has no outdated data.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)
@@ -136,9 +137,10 @@ func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	}
 }
 
-// SortReturn sorts by time the incident steps that happened since node came back. They can be out
-// of order, because some of them are only recorded later, when the node is added back. No step is
-// moved to before the failover.
+// SortReturn puts the end of a node's latest failover incident into chronological order. It only
+// sorts the steps since the given time at which the node came back. These can be out of order,
+// because some of them aren't recorded until the node is added back. The step for the failover
+// itself, and all earlier steps, stay where they are.
 func (h *Healing) SortReturn(node string, back, now time.Time) {
 	i, steps := h.lastFailover(node)
 	for last, step := range slices.Backward(steps) {

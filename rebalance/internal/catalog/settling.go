@@ -42,8 +42,9 @@ import (
 // If the manager dies before it has settled a failed write, the key may have the old or the new
 // value, just as if the manager had died during the write.
 
-// SettlingStore is a store whose failed writes have no effect. Its watches may still report them,
-// so read the key after each change.
+// SettlingStore is a store that guarantees that a write which returns an error has no effect. If
+// the underlying store applies such a write anyway, the write is undone. A watch may still report
+// that write, so watchers should read the key instead of trusting the reported value.
 type SettlingStore interface {
 	store.Store
 	// Settle makes sure that the writes that have failed with an unknown outcome have no effect,
@@ -57,19 +58,21 @@ type SettlingStore interface {
 
 const (
 	settleInterval = time.Second
-	// lateWriteLimit is how long a key without a value keeps being checked after a failed write, in
-	// case the write is applied late.
+	// lateWriteLimit is how long we keep checking whether the store has belatedly applied a failed
+	// write that would create a key. For an existing key, rewriting the old value rules that out, but
+	// a new key has no value to rewrite.
 	lateWriteLimit = 5 * time.Minute
 	// maxFailedValues bounds the values that are remembered for a key whose writes keep failing.
 	maxFailedValues = 8
 )
 
-// counters lists the keys whose failed writes aren't undone: their values must never decrease, and
-// skipping a number does no harm.
+// counters lists the keys that hold counters. A failed write to a counter isn't undone, because a
+// counter must never decrease, and skipping a number does no harm.
 var counters = []string{"epoch", "term", "schema"}
 
-// Settling wraps a store, unless it is wrapped already. The result is a [store.Leased] if s is.
-// If a read or write panics, it fails, and the panic goes to log, which may be nil.
+// Settling wraps a store in a [SettlingStore], unless it is one already. If the store implements
+// [store.Leased], so does the result. The wrapper turns a panic in a read or write into an error,
+// and logs it. The logger may be nil.
 func Settling(s store.Store, log *slog.Logger) SettlingStore {
 	if wrapped, ok := s.(SettlingStore); ok {
 		return wrapped
@@ -97,9 +100,9 @@ type leasedSettlingStore struct {
 type settlingStore struct {
 	guardedStore
 	wake chan struct{}
-	// The field undone counts how often a failed write has been settled, which means undone or kept
-	// from taking effect. If the count changes during a read, the read may have seen a value that
-	// has since been undone, so the read is repeated.
+	// undone is incremented whenever a failed write has been undone or otherwise made harmless. A
+	// read is retried if the counter changes while it runs, because it may have seen the failed
+	// write's value.
 	undone atomic.Uint64
 
 	// locks has a lock for each key. It is held while the key is written, and while a failed write
@@ -107,23 +110,24 @@ type settlingStore struct {
 	locks enginecmd.KeyedLock
 
 	mu sync.Mutex
-	// Only the holder of a key's lock changes its entries in running and failed.
+	// running has the write in progress for each key, and failed has the key's failed writes. To
+	// change a key's entry in either map, a goroutine must also hold that key's lock.
 	running, failed map[string]attempt
 }
 
-// attempt describes writes to one key that haven't succeeded. Throughout this file, a missing entry
-// has a nil value and revision 0.
+// attempt records the writes to one key that are still running or have failed, together with the
+// entry that the key had before them. Throughout this file, a key that doesn't exist is represented
+// by an entry with a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values has the values that the failed or running writes have tried to store. The store may
-	// still apply any of these writes, in place of the entry in the field before. The list is
-	// emptied once it is certain that they have no effect.
+	// values lists what the writes have tried to store. Any of these values may yet replace the key's
+	// old value in the store. The list is emptied once that has become impossible.
 	values [][]byte
 	// restored is the key's revision after its old value was written again in order to undo a
 	// failed write. It is 0 if that hasn't happened.
 	restored uint64
-	// flushed is when the store answered a request that was sent after the failed writes, which
-	// shows that it has processed those writes. It is zero until then.
+	// flushed is when we learned that the store had finished processing the failed writes, or zero if
+	// we don't know that yet. We learn it when the store answers a request that was sent after them.
 	flushed time.Time
 }
 
@@ -180,7 +184,9 @@ func (s *settlingStore) List(ctx context.Context, prefix string) ([]store.Entry,
 	}
 }
 
-// visible returns an entry as it was before any write that hasn't succeeded. The caller holds s.mu.
+// visible returns what readers should see of an entry that was read from the underlying store. If
+// the entry comes from a write that has failed or is still running, that is the key's previous
+// entry. The caller must hold s.mu.
 func (s *settlingStore) visible(e store.Entry) store.Entry {
 	for _, a := range []attempt{s.running[e.Key], s.failed[e.Key]} {
 		if a.hasWritten(e) {
@@ -372,9 +378,8 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 	}
 }
 
-// finish records that the failed writes in a can no longer have any effect. If the key's old value
-// was written again to undo them, the argument restored is the revision of that write. Otherwise it
-// is 0.
+// finish records that a key's failed writes can no longer take effect. The second argument is the
+// revision of the write that has put the key's old value back, or 0 if there was no such write.
 func (s *settlingStore) finish(a attempt, restored uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -27,10 +27,10 @@ const attemptTimeout = 10 * time.Second
 // maxAnswer limits how much of the management port's answer is read.
 const maxAnswer = 16 << 10
 
-// try makes one attempt to connect to a port. The TLS settings may have callbacks from the
-// embedding program, so try recovers from a panic. If this process crashed repeatedly, its
-// supervisor would give up, and the processes that run failovers and rebalances would be restarted
-// with it.
+// try makes one attempt to connect to a port, and treats a panic as an inconclusive result. A panic
+// can come from callbacks that the embedding program has put in the TLS settings. It must not crash
+// this actor: after repeated crashes the supervisor would give up, which would also restart the
+// actors that run failovers and rebalances.
 func (o *Options) try(ctx context.Context, port Port) (r result) {
 	if crash := task.Guard(o.Log, func() error { r = o.connect(ctx, port); return nil }); crash != nil {
 		return result{isInconclusive: true, reason: printable.Line(crash.Error())}

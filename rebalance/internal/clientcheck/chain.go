@@ -39,10 +39,10 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	first := certchain.FirstToExpire(chains)
 	r := result{first: certificate{name(first.Subject), first.NotAfter, certchain.Fingerprint(first)}}
 
-	// If the manager is configured with CAs, these are the issuers of the engines' certificates. So
-	// there are two cases in which the manager may lack a CA that clients trust: it has no
-	// configured CAs, or this is the management port, whose certificate may have another issuer. In
-	// these cases, an unknown CA doesn't prove that clients would fail.
+	// We check the certificate against the manager's CAs, but clients may trust others. That is
+	// possible if the manager has no CAs configured. It is also possible on the management port,
+	// because the configured CAs are only those of the engines' certificates. In both cases, an
+	// issuer that we don't know doesn't prove that clients would fail.
 	mayLackCA := own.RootCAs == nil || port.IsManagement
 	// If the manager may lack the right CA, an expired intermediate certificate doesn't prove that
 	// clients would fail either. It may be a cross-certificate, which clients skip because they

@@ -23,13 +23,15 @@ import (
 const (
 	// interval is the usual time between two attempts on one port.
 	interval = 30 * time.Second
-	// shortInterval replaces the usual interval after a failed attempt, in three cases:
+	// shortInterval is the time until the next attempt if an attempt has failed, and one of these
+	// holds:
 	//
-	//   - The port has a problem already. The status then soon shows when the problem is cured.
-	//   - The port hasn't worked since this manager began to lead. A new leader then soon reports a
-	//     problem that its predecessor knew.
-	//   - The port hasn't worked since its node came up. If a rolling restart locks clients out,
-	//     the problem is then reported in time to stop it before the next node.
+	//   - The port is already reported as having a problem. Retrying soon clears the report quickly
+	//     once the port works again.
+	//   - The port hasn't worked since this manager became the leader. Retrying soon lets a new
+	//     leader quickly rediscover a problem that the previous one was reporting.
+	//   - The port hasn't worked since its node came up. Retrying soon reports the problem in time to
+	//     halt a rolling restart before it locks clients out of the next node too.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts must fail in a row before the port has a problem.
 	maxFailures = 3
@@ -52,9 +54,9 @@ type result struct {
 	// too. Otherwise it is empty. The field reason says what happened.
 	failure cluster.ProblemKind
 	reason  string
-	// isInconclusive means that the attempt has failed for a reason that may only concern the
-	// manager, such as a missing route or CA. The field failure is then empty, and the field reason
-	// is set.
+	// isInconclusive means that the attempt has failed, but clients might succeed. For example, the
+	// manager may lack a route or a CA that they have. An inconclusive result has a reason, but no
+	// kind of failure.
 	isInconclusive bool
 	// first is the certificate of the port's chain that expires first.
 	first certificate
@@ -69,12 +71,12 @@ type certificate struct {
 // history is what is known about one port.
 type history struct {
 	last result
-	// failures counts the latest attempts in a row that have all failed, or have all been
-	// inconclusive. A success resets it, and so does a change from one of these outcomes to the
-	// other.
+	// failures is the length of the current run of unsuccessful attempts. Definite failures and
+	// inconclusive attempts aren't mixed: the count starts again when the outcome changes from one to
+	// the other.
 	failures int
-	// hasWorked means that some attempt has succeeded since this manager began to lead, and since
-	// the port's node last came up.
+	// hasWorked means that this manager has connected to the port successfully. It is false when the
+	// manager becomes the leader, and is reset whenever the port's node comes back up.
 	hasWorked bool
 	// isUp means that the port's node is up. Otherwise the port isn't tried and nothing is reported
 	// about it, because the node's state already says more.
@@ -134,7 +136,7 @@ func (m machine) handleResult(port Port, r result, now time.Time) {
 	}
 }
 
-// Report has the findings about all ports.
+// Report sums up the latest checks of all ports.
 type Report struct {
 	Problems []cluster.HealthProblem
 	Warnings []cluster.NodeWarning

@@ -52,7 +52,8 @@ const (
 	// 75 s that SDKs wait for an answer.
 	ChangeTimeout = QueueTimeout + 20*time.Second
 
-	// maxRounds is how often a write is tried if another writer keeps overtaking it.
+	// maxRounds limits the attempts to update the manifest when they keep losing the race against
+	// another writer.
 	maxRounds = 50
 )
 
@@ -63,8 +64,8 @@ type round struct {
 	facts
 
 	bucket Bucket
-	// allServers names all of the bucket's servers, including those that haven't answered. The
-	// field unread has the errors of the nodes that couldn't be read.
+	// allServers names all of the bucket's servers, including those that haven't answered. unread
+	// combines the errors of all nodes whose manifests couldn't be read.
 	allServers []string
 	unread     error
 }
@@ -151,19 +152,19 @@ func (r *round) save(ctx context.Context, next Record) error {
 	return nil
 }
 
-// send sends the manifest to the nodes in writes, and records which servers have it now. While the
-// record has a [Conflict], the manifest must not be sent, so send only makes the writes of
-// [facts.writesAfterRestart].
+// send sends the manifest to the nodes, and records which servers now have it. During a [Conflict]
+// the manifest must not be sent. Then send only helps restarted servers to recover their own
+// manifests: see [facts.writesAfterRestart].
 //
-// The first node gets the manifest before all others. Programs that write manifests directly to the
-// engines begin at that node too. So if two writers race, the loser is refused at the first node,
-// before it has changed any node.
+// One node gets the manifest before all others. Programs that send manifests straight to the
+// engines begin with the same node. So if two writers race, that node refuses the loser before the
+// loser has changed anything.
 //
-// The result rejected means that send has given up after the first node. That happens in two cases:
+// In two cases send stops after the first node, and returns true:
 //
-//   - Another writer has changed that node's manifest.
-//   - That node refuses the manifest, and the argument tentative is set, which means that the
-//     change can still be undone.
+//   - Another writer has changed that node's manifest in the meantime.
+//   - That node refuses the manifest, and the caller has marked the change as tentative, which
+//     means that it can still be undone.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
 		r.bucket.Write(ctx, r.writesAfterRestart()) // the next round repeats any write that fails
@@ -241,7 +242,9 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 			undone, err = r.commit(ctx, p)
 			return err
 		})
-		// If the error also wraps ErrIncomplete, the change was stored before it was overtaken.
+		// If another writer got to the store first, nothing has changed, and we can try again.
+		// ErrOvertaken together with ErrIncomplete is different: our change is stored, and the other
+		// writer only got to the nodes first.
 		isOvertakenInStore := errors.Is(err, ErrOvertaken) && !errors.Is(err, ErrIncomplete)
 		if undone == nil && !isOvertakenInStore {
 			return p.record.UID, err
@@ -256,9 +259,10 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 	return 0, ErrOvertaken
 }
 
-// commit stores a plan's record, and sends the plan's manifest to the nodes. The result undone is
-// normally nil. If a node has refused the change, or another writer was faster, the change may have
-// to be taken back. commit then returns the plan in that result, so that the caller can undo it.
+// commit stores a planned change, and sends the new manifest to the nodes. If a node refuses the
+// manifest, or another writer gets there first, the stored change may have to be undone. commit
+// then returns the plan along with the error, so that the caller can undo it. Otherwise it returns
+// a nil plan.
 func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	if err := r.save(ctx, p.record); err != nil {
 		return nil, err
@@ -266,8 +270,8 @@ func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	tentative := p.creates || p.modifies
 	rejected, err := r.send(ctx, p.writes, tentative)
 	refusal, isRefused := errors.AsType[*NodeRefusal](err)
-	// A change of settings can always be undone. The creation of a scope or collection can only be
-	// undone while no server has the new entry.
+	// A change of settings can always be undone. A new scope or collection can only be taken back
+	// while no server has it, which is the case if send has stopped at the first node.
 	canUndo := rejected || p.modifies
 	switch {
 	case isRefused && canUndo:

@@ -32,8 +32,8 @@ type Version struct {
 	// empty if only the store has the entry. For a dropped entry, it names the servers that once
 	// had it.
 	Nodes []string `json:"nodes,omitempty"`
-	// Dropped means that the entry no longer exists. It still matters, because the servers in Nodes
-	// must never get its ID again.
+	// Dropped means that the scope or collection no longer exists. It is remembered because the
+	// servers in Nodes have had it, and so must never be sent its ID again.
 	Dropped bool `json:"dropped,omitempty"`
 }
 
@@ -53,12 +53,13 @@ func (c *Conflict) Error() string {
 // HasDroppedScope reports whether the conflict is between a dropped scope and a collection in it.
 func (c *Conflict) HasDroppedScope() bool { return c[0].IsScope() && !c[1].IsScope() }
 
-// CanKeep reports whether an operator can resolve the conflict by keeping the scope or collection
-// c[i], and dropping the other one. That is impossible in two cases:
+// CanKeep reports whether an operator can resolve the conflict by keeping side i and dropping the
+// other side. That is impossible in two cases:
 //
-//   - c[i], or its scope, has already been dropped.
-//   - Both have the same ID, and some server has had the other one. That server must never get the
-//     ID again, so it could not be given c[i].
+//   - The scope or collection to keep has already been dropped, or its scope has.
+//   - The two sides have the same ID, and some server has had the side that would be dropped. A
+//     server must never be sent an ID that it has dropped, so that server could never get the side
+//     that is kept.
 func (c *Conflict) CanKeep(i int) bool {
 	own, other := c[i], c[1-i]
 	if own.Dropped || c.HasDroppedScope() {
@@ -69,13 +70,13 @@ func (c *Conflict) CanKeep(i int) bool {
 	return hasDifferentID || isOtherOnlyStored
 }
 
-// LostWithout returns a scope or collection whose documents would be lost if the servers in the
-// argument staying took over the actives of the servers in the argument leaving.
+// LostWithout checks whether removing some servers would lose the documents of a scope or
+// collection, and returns the first one that is at risk.
 //
-// When a copy becomes active, it drops the collections that its node's manifest lacks. So a scope
-// or collection is at risk if a leaving server has it and a staying server doesn't. The record only
-// lists such differences while a [Conflict] keeps the servers from getting the same manifest. At
-// other times LostWithout finds nothing.
+// When a replica is promoted, it drops the collections that its own node's manifest lacks. So a
+// scope or collection is at risk if a leaving server has it, and one of the remaining servers
+// doesn't. The record only tracks such differences between servers during a [Conflict], so at other
+// times LostWithout finds nothing.
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
@@ -156,9 +157,10 @@ func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conf
 	return nil
 }
 
-// predecessors finds the IDs that m reuses. It returns each dropped scope or collection whose ID
-// has another name in m, together with the servers that once had it. These servers must not be sent
-// m, because a server must never get one ID under two names.
+// predecessors returns the dropped scopes and collections whose IDs m uses under another name, each
+// with the servers that once had it. For example, if shop.carts had the ID 9, and m gives that ID
+// to shop.orders, it returns shop.carts. Those servers must not be sent m, because a server must
+// never see one ID under two names.
 func (f facts) predecessors(m Manifest) (versions []Version) {
 	known := Manifest{Entries: map[Key]Settings{}}
 	for _, its := range f.manifests() {
@@ -167,9 +169,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for k := range f.record.changed {
 		known.Entries[k] = Settings{}
 	}
-	// The servers that the record lists for an entry are included in the result even if they have
-	// been failed over since, because the replicas of their vbuckets on other nodes may still have
-	// that entry.
+	// Keep the servers that the record lists for a scope or collection, even those that have since
+	// been failed over. The replicas of their vbuckets, on other nodes, may still have it.
 	recorded := map[Key][]string{}
 	for _, v := range f.record.unshared {
 		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
@@ -183,9 +184,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		// The loop above assumes that a server had k if it has received the manifest that dropped
-		// k. That is wrong for a server that has k's ID under the name in m: such a server can't
-		// have had k, even though the store had it.
+		// A server that has received the drop of k usually had k before. But a server that has k's ID
+		// under its new name can't have had k, so leave those out.
 		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)
@@ -195,10 +195,11 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	return versions
 }
 
-// unshared returns the scopes and collections that the record has to remember while a [Conflict]
-// keeps the manifest m from being stored and sent. The result is the new value of
-// [Record.unshared]. It lists the entries of m that the store or some server lacks, followed by the
-// dropped entries whose IDs m reuses: see [facts.predecessors].
+// unshared computes the new value of [Record.unshared] when a [Conflict] keeps the merged manifest
+// m from being stored and sent. The result lists:
+//
+//   - the scopes and collections in m that are missing from the store or from some server;
+//   - then the dropped ones whose IDs m reuses: see [facts.predecessors].
 func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []Version) {
 	for _, k := range m.Keys() {
 		nodes := f.holders(k)
@@ -212,14 +213,14 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 	return append(versions, f.predecessors(m)...)
 }
 
-// stillExists reports whether a scope or collection from [Record.unshared] still exists. It doesn't
-// if a caller has asked us to drop it, or if another program has dropped it directly on the
-// servers. So v usually only counts as existing if some server still has it.
+// stillExists reports whether a scope or collection that [Record.unshared] lists hasn't been
+// dropped in the meantime, either through the manager or directly on the servers. Normally it only
+// counts as existing if some server still has it.
 //
-// The exception is that the record also lists a dropped entry with the same ID as v. Then v counts
-// as existing even if no server shows it, because we only read the manifest of one vbucket on each
-// server. After a failover, that vbucket may have the dropped entry, while the server's other
-// vbuckets have v.
+// But if it shares its ID with a dropped entry in that list, it counts as existing even if we don't
+// see it on any server. We only read one vbucket's manifest on each server. After a failover, that
+// vbucket may have the ID under the dropped name, while the server's other vbuckets have it under
+// this one.
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
 	hasHolder := len(f.holders(v.Key)) > 0
@@ -230,8 +231,8 @@ func (f facts) stillExists(v Version) bool {
 // holders returns the servers that have an entry, or had it when they last answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		// Only one copy has been read. After a failover, the server's other copies may have an
-		// entry that this copy lacks.
+		// We only read the manifest of one vbucket on each server. After a failover, the server's other
+		// vbuckets may have a scope or collection that this one lacks.
 		mayBeOnOtherCopies := n.Manifest.has(k) && f.record.wasOn(n.Name, k)
 		if n.holds(k) || mayBeOnOtherCopies {
 			nodes = append(nodes, n.Name)
@@ -246,12 +247,13 @@ func (f facts) holders(k Key) (nodes []string) {
 	return nodes
 }
 
-// holds reports whether the node's vbuckets have the scope or collection k. If the manifest of one
-// of those vbuckets has been read, holds looks there instead of in the node's own manifest, because
-// the vbuckets may have refused the node's manifest.
+// holds reports whether the node's vbuckets have a scope or collection. Vbuckets can refuse the
+// manifest that their engine was sent. So holds prefers a manifest that was read from one of the
+// vbuckets, and only falls back on the engine's.
 func (n Node) holds(k Key) bool { return cmp.Or(n.Copy, &n.Manifest).has(k) }
 
-// wasOn reports whether the record shows that a server had an entry when it last answered.
+// wasOn reports whether, according to the record, a server had the given scope or collection when
+// it was last read.
 func (r Record) wasOn(server string, k Key) bool {
 	if i := slices.IndexFunc(r.unshared, func(v Version) bool { return v.Key == k }); i >= 0 {
 		return slices.Contains(r.unshared[i].Nodes, server)
@@ -261,12 +263,12 @@ func (r Record) wasOn(server string, k Key) bool {
 	return r.has(k) && hasTakenCreation
 }
 
-// clashesWith reports whether some ID has one name in m, and another name in the stored manifest.
-// It ignores the entries of m that the store is known to have dropped.
+// clashesWith reports whether m and the stored manifest use the same ID for different names. Scopes
+// and collections that the store is known to have dropped are ignored.
 //
-// Such a clash shows that m isn't simply an earlier version of the stored manifest, even if its uid
-// is lower. Instead, m comes from vbuckets that have refused the later stored manifests, because an
-// engine can't rename an ID.
+// A clash means that m isn't just an earlier version of the stored manifest, even if its uid is
+// lower. It comes from vbuckets that are stuck: an engine can't rename a scope or collection, so
+// they have refused every later stored manifest.
 func (r Record) clashesWith(m Manifest) bool {
 	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return !r.hasChanged(k) })
 }

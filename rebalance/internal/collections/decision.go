@@ -62,10 +62,10 @@ type Write struct {
 	Node string
 	// Has is the uid of the manifest that the node had when it was read.
 	Has uint64
-	// The field First, if set, is an intermediate manifest that is sent before the field Manifest.
-	// It is needed if the engine would refuse to go straight from its present manifest to the new
-	// one, for example because the two have different names for an ID. Replacing the present
-	// manifest is safe, because none of the node's active vbuckets uses it.
+	// First is an optional intermediate manifest to send before the real one. It is needed if the
+	// engine would refuse to go straight from its current manifest to the new one, for example
+	// because they use the same ID for different names. It is safe to replace the current manifest in
+	// this way, because none of the node's active vbuckets uses it.
 	First    *Manifest
 	Manifest Manifest
 }
@@ -114,9 +114,9 @@ func decide(f facts, edit Edit) (plan, error) {
 	for _, n := range f.joining {
 		isReplaceable := n.Manifest.UID <= maxForeignUID
 		if isReplaceable && n.isForeign(next) {
-			// The node will get two manifests: first the default manifest, which clears its
-			// leftover entries, and then ours. Each needs a higher uid than the one before, so our
-			// uid must exceed the node's by two. See [facts.writes].
+			// The node has scopes or collections left over from earlier use. It will first be sent the
+			// default manifest, to clear them, and then ours: see [facts.writes]. An engine only accepts
+			// a rising uid, so ours must be at least two above the node's.
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
@@ -175,9 +175,9 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		}
 		return nil
 	})
-	// The entries whose creation was taken back above must not be listed as dropped, because nobody
-	// has asked to drop them. A server that hasn't answered may have them after all, and they
-	// should then be merged back into the manifest.
+	// Don't record the undone creations as drops, because nobody has asked for a drop. A server that
+	// hasn't answered may have created these scopes or collections after all. In that case they
+	// should be merged back into the manifest, and a recorded drop would prevent that.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}
@@ -206,31 +206,30 @@ func (f facts) nextUID() (uid uint64) {
 	return uid
 }
 
-// existingUID reports whether the contents of m can be stored under the highest uid that is already
-// in use, instead of under a new one, and returns that uid. Three conditions must hold:
+// existingUID checks whether m really needs a new uid. Raising the uid needlessly would disturb a
+// program that is sending manifests straight to the engines: its next write would fail.
 //
-//   - The store or a server already has these contents under that uid.
-//   - Nobody has other contents under that uid.
+// It returns the highest uid in use, and reports whether m can be stored under that uid. For that,
+// all of these must hold:
+//
+//   - The store or a server already has m's contents under that uid.
+//   - Neither the store nor a server has different contents under that uid.
 //   - Keeping the uid wouldn't cause an ID to be reused later.
-//
-// A needless new uid would do harm if another program is writing manifests directly to the engines:
-// its next write would fail.
 func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	all := f.manifests()
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
 	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
-	// The contents only count as known under this uid if the store or an engine's own manifest has
-	// the uid. The manifest of a single vbucket isn't enough, because it doesn't report all
-	// settings.
+	// The store or an engine must have this uid. It isn't enough that a single vbucket has it:
+	// vbuckets don't report all settings, so we couldn't be sure that the contents match.
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs
 }
 
-// withEditOf repeats on m an edit that was made to another manifest. The argument next is that
-// other manifest after the edit, and the argument keys lists the entries that the edit has touched.
-// The result has the uid of next. Only drops and changes of settings are repeated: an entry that m
-// lacks isn't added.
+// withEditOf returns a copy of m with some changes carried over from an edited manifest. For each
+// of the given keys, it drops the scope or collection if the edited manifest lacks it, and
+// otherwise copies its settings. It never adds anything that m lacks. The result has the edited
+// manifest's uid.
 func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
 	edited := Manifest{next.UID, maps.Clone(m.Entries)}
 	for _, k := range keys {
@@ -260,10 +259,11 @@ func (n Node) isForeign(m Manifest) bool {
 	return isUIDTooHigh || n.hasOtherNames(m) || hasOtherSettings
 }
 
-// writesAfterRestart returns a write for each server that has forgotten its manifest in a restart.
-// It is used while a [Conflict] keeps our manifest from being sent, so that clients can still look
-// up collections on such a server. The write gives the server the manifest that one of its own
-// active vbuckets has kept on disk, so it drops nothing.
+// writesAfterRestart is used during a [Conflict], when the stored manifest must not be sent. A
+// server that restarts meanwhile forgets its manifest, and clients can't look up collections on it.
+// So for each such server, writesAfterRestart returns a write of the manifest that one of the
+// server's active vbuckets has kept on disk. The server has had that manifest before, so the write
+// drops nothing.
 func (f facts) writesAfterRestart() (writes []Write) {
 	for _, n := range f.servers {
 		mayHaveDirectWrite := n.Manifest.UID > f.record.baseline(n.Name)

@@ -94,14 +94,18 @@ func (m Manifest) differences(other Manifest) (keys []Key) {
 	return keys
 }
 
-// Successor returns a copy of m with the next uid, ready for an [Edit]. Every writer must choose
-// this same uid, as all releases have done. Two concurrent changes then have equal uids, and an
-// engine refuses the second.
+// Successor returns a copy of m with the next uid, ready for an [Edit].
+//
+// All programs that write manifests, including older releases, must compute the next uid in the
+// same way. If two of them change the same manifest concurrently, their results then have the same
+// uid, and the engine refuses the second instead of letting it overwrite the first.
 func (m Manifest) Successor() Manifest { return Manifest{m.nextUID(), maps.Clone(m.Entries)} }
 
-// nextUID returns the uid of m's successor. That is usually m's uid plus one. But [Manifest.nextID]
-// derives IDs from the uid, so the uid rises further if necessary, until new IDs exceed all IDs in
-// m. An ID is thus never reused, even after its entry has been dropped.
+// nextUID returns the uid for the manifest that follows m, which is usually m's uid plus one.
+//
+// New scopes and collections get IDs that are derived from the uid: see [Manifest.nextID]. So if m
+// contains unusually high IDs, the uid jumps far enough for all future IDs to be higher still. That
+// keeps an ID from being reused after its scope or collection has been dropped.
 func (m Manifest) nextUID() uint64 { return max(m.UID, m.highestID()-reservedIDs) + 1 }
 
 // nextID returns the ID for a new entry of m.

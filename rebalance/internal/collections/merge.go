@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// Other programs may send manifests straight to the engines, which is called a direct write. This
-// file merges such changes into the stored manifest.
+// Other programs may bypass the manager, and send manifests straight to the engines. This file
+// merges such "direct writes" into the stored manifest.
 //
-// The servers keep no history, so the merge only sees their present manifests. From these and the
-// record, it works out which server has created or dropped an entry, and which server is merely
-// behind. The package documentation has the rules.
+// The difficulty is that engines keep no history. If a server's manifest differs from the stored
+// one, another program may have changed it, or the server may just be behind. The merge tells these
+// cases apart with the help of the stored [Record]. The package documentation has the rules.
 
 // merge is the result of combining the stored manifest with the changes that other programs have
 // made directly on the servers. It may not be a valid manifest, because those changes may be in
@@ -19,60 +19,57 @@ import (
 type merge struct {
 	Manifest
 
-	// droppedScopes has the scopes that another program has dropped directly on some servers,
-	// without knowing that other servers have a collection in them. Each scope is listed with the
-	// servers that have dropped it. Such a scope stays in the merged manifest until that collection
-	// is dropped too. Until then, the manifest has a [Conflict], and can't be sent.
+	// droppedScopes lists the scopes that can't be dropped yet, each with the servers that have
+	// already dropped it. This happens when another program drops a scope on some servers, unaware
+	// that other servers have a collection in it. The scope stays in the merged manifest until that
+	// collection has been dropped too. Meanwhile the manifest has a [Conflict], and can't be sent.
 	droppedScopes map[Key][]string
-	// direct covers the uids of the manifests that other programs have written directly to the
-	// servers, and that this merge includes. It becomes [Record.direct] once the merged manifest is
-	// stored.
+	// direct is the range of uids of the other programs' manifests that have gone into this merge. It
+	// is saved as [Record.direct] when the merged manifest is stored.
 	direct uidRange
 }
 
-// reading is a manifest that was read from a server, or from one of its vbuckets, and that may
-// contain changes that another program has made directly on that server. A manifest usually can't
-// contain such changes if it is older than the last one that the server is known to have got from
-// us. It is then left out: see [facts.readings].
+// reading is one input of a merge: a manifest that was read from a server, or from one of its
+// vbuckets, and that another program may have changed. See [facts.readings] for which manifests
+// qualify.
 type reading struct {
 	Manifest
 
 	server string
-	// baseline is the uid of the stored manifest that this manifest is assumed to be derived from.
-	// That is usually the last stored manifest that the server is known to have had: see
+	// baseline is the uid of the stored manifest that this one is assumed to descend from. Usually
+	// that is the last one that the server is known to have received from the manager: see
 	// [Record.baseline].
 	baseline uint64
-	// isDetailed means that the merge may rely on this manifest for drops and settings, and not
-	// only for new entries. It is always true for a server's own manifest. For the manifest of a
-	// vbucket, it is only true if that manifest is newer than the server's own, because vbuckets
-	// don't report all settings.
+	// isDetailed means that the manifest is trusted to show drops and changed settings. Otherwise the
+	// merge only takes new scopes and collections from it. An engine's own manifest is always
+	// trusted. Vbuckets don't report all settings, so a vbucket's manifest is only trusted if it is
+	// newer than its engine's.
 	isDetailed bool
 }
 
-// isLeftByOlderRelease reports whether the manifest still has the uid of the stored manifest that
-// it is derived from. No other program can then have changed it, because that would have raised the
-// uid. If it differs from the stored manifest all the same, a release before 1.2 has left that
-// difference.
+// isLeftByOlderRelease reports whether any difference between this manifest and the stored one that
+// it descends from must have been left by a release before 1.2. That is the case if the two have
+// the same uid, because any other program would have raised the uid when it made a change.
 //
-// Nothing shows which side of such a difference has dropped or edited an entry. So the merge only
-// takes the entries that this manifest has in addition to ours.
+// With equal uids, there is no telling which of the two is newer. So the merge takes no drops or
+// settings from such a manifest, only the scopes and collections that the store lacks.
 func (r reading) isLeftByOlderRelease() bool { return r.UID == r.baseline }
 
 // showsOnlyCreations reports whether the merge may only take new entries from this manifest. If so,
 // a missing entry doesn't prove a drop, and a different setting doesn't prove an edit.
 func (r reading) showsOnlyCreations() bool { return r.isLeftByOlderRelease() || !r.isDetailed }
 
-// readings returns the servers' manifests that may contain changes that other programs have made
-// directly on the servers. They are sorted by uid.
+// readings selects the input for a merge: those manifests of the servers and their vbuckets that
+// another program may have changed. They are sorted by uid.
 func (f facts) readings() (all []reading) {
 	add := func(server string, m Manifest, isDetailed bool) {
 		baseline := f.record.baseline(server)
 		if m.UID < baseline && f.record.clashesWith(m) {
 			baseline = m.UID // these copies have refused all later manifests, so they never reached the baseline
 		}
-		// Two kinds of manifest can't have new changes, and are left out. If the uid is lower than
-		// one that the server is known to have had, the engine has forgotten its manifest in a
-		// restart. If the uid is 0, the manifest has never been changed.
+		// Skip the manifests that can't contain another program's changes. A uid of 0 means that the
+		// manifest has never been changed. A uid below one that the server has already had means that
+		// the engine has forgotten its manifest in a restart.
 		if m.UID >= baseline && m.UID > 0 {
 			all = append(all, reading{m, server, baseline, isDetailed})
 		}
@@ -93,19 +90,19 @@ func (f facts) readings() (all []reading) {
 type directWrite struct {
 	Manifest
 
-	// baseline is the uid of the stored manifest that the other program began with. The program may
-	// have written several manifests in a row. So any manifest whose uid lies between baseline and
-	// UID may be one of its earlier writes.
+	// baseline is the uid of the stored manifest that the other program started from. The program may
+	// have written several manifests in a row, so a manifest with a uid between this one and the
+	// final one may be an intermediate step.
 	baseline uint64
 }
 
 // latestDirectWrite returns the most recent manifest that another program has sent straight to the
 // engines.
 //
-// If some server has a higher uid than the store, that is the manifest with the highest uid. If
-// several manifests share that uid, the result has the entries of all of them. If no server is
-// ahead of the store, the result is the last such manifest that was merged into the store, as far
-// as the record still shows it.
+//   - If a server has a higher uid than the store, the result is the manifest with the highest uid.
+//     If several manifests share that uid, it is their union.
+//   - Otherwise any such manifest has already been merged into the store, and the result is
+//     reconstructed from the record as far as possible.
 func (f facts) latestDirectWrite(readings []reading) directWrite {
 	record := f.record
 	latest := directWrite{Manifest{record.direct.UpTo, map[Key]Settings{}}, record.direct.After}
@@ -131,40 +128,39 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 	return latest
 }
 
-// mayFollow reports whether w may be a later version of a manifest with the given uid. That is
-// possible if the given uid is above that of the stored manifest that w's writer began with, and
-// below w's own.
+// mayFollow reports whether a manifest with the given uid could be an intermediate step on the way
+// to w. The program that wrote w may have written several manifests in a row. Their uids all lie
+// between that of the stored manifest that it started from and that of w.
 func (w directWrite) mayFollow(uid uint64) bool { return w.baseline < uid && uid < w.UID }
 
-// droppedFrom returns the entries of the manifest in the argument earlier that w's writer has
-// dropped. If w lacks an entry of that manifest, there are two explanations: the writer has dropped
-// the entry, or never knew it. The IDs can prove the second:
+// droppedFrom takes a manifest with a lower uid than w, and returns the scopes and collections in
+// it that the writer of w has dropped.
 //
-//  1. Suppose that w has an entry with the ID n, and that the earlier manifest lacks this entry.
-//  2. A dropped entry never returns, so the writer must have created this entry.
-//  3. A new ID is higher than all IDs that its creator knows. So the writer knew no entry with the
-//     ID n or higher.
+// Not everything that is missing from w was dropped: the writer may never have known of it. The IDs
+// can prove that. Suppose that w has a collection with the ID 12, which the older manifest lacks. A
+// dropped collection never comes back, so the writer must have created it. A new ID is higher than
+// all IDs that its creator knows of, so the writer knew of no collection with an ID of 12 or more.
+// It can't have dropped those.
 //
-// The earlier manifest's entries from n upwards therefore don't count as dropped. In particular, no
-// entry counts as dropped if w has its ID under another name.
+// In particular, nothing counts as dropped if w uses its ID under another name.
 func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	if !w.mayFollow(earlier.UID) {
 		return nil
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
-		// Creating the entries that only w has would take more manifests than there are uids
-		// between the earlier manifest and w. So w isn't derived from the earlier manifest, and has
+		// Each manifest raises the uid by at least one, and the uid hasn't risen enough to create
+		// everything that is new in w. So w doesn't descend from the older manifest, and its writer has
 		// dropped nothing from it.
 		return nil
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
 	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
-		// The two manifests have the same name under different IDs. The writer of w might have
-		// dropped the name and created it again, but that usually takes two manifests, and the uid
-		// has only risen by one. So it is safer to assume that two independent writers have each
-		// created the name. That is treated as a [Conflict], which keeps the documents of both
-		// entries.
+		// The two manifests give different IDs to the same name. One writer could have dropped the
+		// scope or collection and created it again. But that usually takes two manifests, and the uid
+		// has only risen by one. It is safer to assume that two writers have created it independently.
+		// Reporting no drops turns this into a [Conflict], which preserves the documents under both
+		// IDs.
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
@@ -224,12 +220,12 @@ func (f facts) merged() merge {
 	return m
 }
 
-// addCreations adds the new entries of one server's manifest to the merged manifest. An entry is
-// new if the store doesn't have it, and hasn't dropped it either.
+// addCreations adds to the merged manifest the scopes and collections that were created directly on
+// one server. These are the ones that the server has, and that the store neither has nor is known
+// to have dropped.
 //
-// The argument latest is the newest manifest that another program has sent straight to the engines.
-// If this server has missed that manifest, it may still have entries that the program has dropped.
-// Those entries are left out.
+// The server may have missed the latest manifest that another program has sent to the engines.
+// Anything that this program has dropped since is therefore not added.
 func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	var droppedSince []Key
 	if !its.isLeftByOlderRelease() {
@@ -264,9 +260,12 @@ func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 	}
 }
 
-// provenDrops returns the stored entries that some server is known to have had, and no longer has.
-// Each entry is listed with those servers. Such an entry has to be dropped even if other servers
-// still have it, because a server must never get a dropped ID back.
+// provenDrops finds the scopes and collections in the stored manifest that another program has
+// dropped. The proof is that a server is known to have had one, and no longer has it. The result
+// lists those servers for each.
+//
+// Such a drop has to be applied everywhere, even if other servers still have the scope or
+// collection, because a server must never get a dropped ID back.
 func (f facts) provenDrops(readings []reading) map[Key][]string {
 	drops := map[Key][]string{}
 	for _, v := range f.record.unshared { // drops by servers that may have fallen silent during the conflict
@@ -286,14 +285,13 @@ func (f facts) provenDrops(readings []reading) map[Key][]string {
 	return drops
 }
 
-// keepWithItsScope repairs the merged manifest m if it has the collection k, but not the
-// collection's scope. It drops the collection too in two cases:
+// keepWithItsScope handles a collection whose scope is missing from the merged manifest. Usually it
+// puts the scope back, so that no documents are lost without an operator's decision. It drops the
+// collection instead in two cases:
 //
-//   - The scope has been dropped in the store.
-//   - Another program has dropped the scope directly on the servers, and no server can have
-//     documents in the collection.
-//
-// Otherwise it puts the scope back, so that no documents are lost without an operator's decision.
+//   - The drop of the scope is already recorded in the store.
+//   - Another program has dropped the scope directly on the servers, and the collection can't have
+//     documents, because all servers have answered and none has it.
 func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	scope := k.scope()
 	if m.has(scope) {
@@ -312,9 +310,9 @@ func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	}
 }
 
-// dropEmptyScopes completes the drops in m.droppedScopes. Those scopes were only kept because they
-// still had a collection. So each of them is removed from the given manifest if it has no
-// collection there any more.
+// dropEmptyScopes finishes the drops that the merge had to postpone. The scopes in m.droppedScopes
+// were dropped by another program, but were kept because they still contained a collection. Each
+// one that is now empty in the given manifest is removed from it.
 func (m merge) dropEmptyScopes(next Manifest) {
 	for scope := range m.droppedScopes {
 		if !slices.ContainsFunc(next.Keys(), func(k Key) bool { return k != scope && k.scope() == scope }) {

@@ -8,83 +8,84 @@ import (
 	"slices"
 )
 
-// Record is what the store has about a bucket's collections. It consists of the manifest, and of
-// enough history to distinguish a server that is behind from a server whose manifest another
-// program has changed directly. The manifest's uid never falls.
+// Record is what the store knows about a bucket's collections: the manifest, and some history. When
+// a server's manifest differs from the stored one, the history shows whether the server is just
+// behind, or another program has changed it. The stored manifest's uid never decreases.
 //
-// If the store is restored from an older copy, the servers may have had manifests that the record
-// doesn't know. That is harmless:
+// If the store is replaced with an older copy, the record is out of date. That is harmless:
 //
-//   - The unknown manifests are treated as if another program had written them, so the one with the
-//     highest uid replaces the stored manifest.
-//   - The record notes the latest manifest that each server is known to have had, and that note may
-//     be outdated. But it is only used as proof of what the server once had, and that stays true.
-//   - A recorded [Conflict] is kept. It couldn't be found again from the servers, once one of an
-//     ID's two names has been dropped. If the conflict has been resolved since, the operator has to
-//     repeat a deletion.
+//   - The servers' newer manifests are treated as if another program had written them, so the one
+//     with the highest uid replaces the stored manifest.
+//   - The record's list of which manifest each server has received may be outdated. But the list is
+//     only used as proof that a server once had a manifest, and that stays true.
+//   - A recorded [Conflict] may have been resolved since, in which case the operator has to repeat
+//     the drop that resolved it. The conflict is kept anyway, because it can't always be
+//     rediscovered: once one of an ID's two names has been dropped, the servers no longer show it.
 //
 // See [AfterRestore] for the other fields.
 type Record struct {
 	Manifest
-	// agreed is the uid of a stored manifest that all servers have reached. A server that is
-	// missing from the field seen is assumed to be at this uid. The record needn't list the changes
-	// up to this uid any more, so [Record.confirmed] removes them.
+	// agreed is the uid of a stored manifest that all servers are known to have received. It is also
+	// the assumed uid of any server that has no entry in r.seen. No server can have missed a change
+	// up to this uid, so [Record.confirmed] forgets such changes.
 	//
-	// Invariant: agreed is at most the manifest's uid, and at most every uid in seen.
+	// Invariant: agreed is no higher than the manifest's uid, or than any uid in r.seen.
 	agreed uint64
-	// seen has, for each server, the uid of the latest stored manifest that the server is known to
-	// have taken. A server may have taken a later manifest without our knowing. A server is missing
-	// if it isn't known to have taken any. See [Record.baseline].
+	// seen maps each server to the uid of the latest stored manifest that it is known to have
+	// accepted. That is a lower bound: the server may have accepted a later one without our knowing.
+	// There is no entry for a server that isn't known to have accepted any. See [Record.baseline].
 	seen map[string]uint64
-	// changed lists the scopes and collections that were created, edited or dropped in the stored
-	// manifest, for as long as some server may have missed that change. An entry that is listed
-	// here but isn't in the manifest has been dropped. If a server still has such an entry, the
-	// server is behind, and the entry must not be merged back.
+	// changed lists the recent changes of the stored manifest, by scope or collection. A creation,
+	// edit or drop stays listed until all servers are known to have received it.
 	//
-	// Invariant: the uid of each change is higher than the uid in the field agreed, and at most the
-	// manifest's uid.
+	// A key that is listed here, but isn't in the manifest, stands for a drop. A server that still
+	// has that scope or collection is just behind, so the merge must not bring it back.
+	//
+	// Invariant: each change has a uid above r.agreed, and no higher than the manifest's.
 	changed map[Key]change
-	// direct covers the uids of the manifests that another program has sent straight to the
-	// engines, and whose result has been merged into the store. Such a program may write several
-	// manifests in a row. So if a server comes back with a uid inside this range, it may still have
-	// entries that the program went on to drop. The range is emptied once all servers have reached
-	// its end.
+	// direct is the range of uids that another program has used for manifests that it sent straight
+	// to the engines. The last of these manifests has been merged into the store. A server that turns
+	// up with an earlier uid in the range has missed the program's later changes, so it may still
+	// have scopes or collections that the program has dropped. The range is cleared once all servers
+	// have caught up.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
 	// Conflict is set, the manifest isn't sent to any node, and the only change that is accepted is
 	// to drop a scope or a collection.
 	Conflict *Conflict
-	// unshared lists the scopes and collections that only some servers have, or that only the store
-	// has, because a [Conflict] keeps the manifests from being merged. Each is listed with the
-	// servers that have it, so that it isn't forgotten if all of those servers stop answering.
+	// unshared remembers who has what during a [Conflict], when the manifests can't be merged. It
+	// lists each scope or collection that only some servers have, or only the store, together with
+	// the servers that have it. That keeps it from being forgotten if those servers stop answering.
 	//
-	// The list also has two kinds of dropped entry that are still part of a conflict: scopes in
-	// which other servers have a collection, and entries whose IDs have been reused (see
-	// [facts.predecessors]).
+	// It also lists the dropped scopes and collections that are still involved in a conflict:
+	//
+	//   - a dropped scope in which other servers have a collection;
+	//   - a dropped scope or collection whose ID has been reused: see [facts.predecessors].
 	//
 	// Invariant: unshared is empty unless Conflict is set.
 	unshared []Version
-	// Refusals has, for each server that refuses the manifest, the reason that the server gave. The
-	// refusal of a silent server stays until that server answers again. While there is any refusal,
-	// no scope or collection can be created.
+	// Refusals maps each server that refuses the manifest to the reason that it gave. If a server
+	// stops answering, its entry stays until it answers again. No scope or collection can be created
+	// while there are any entries.
 	Refusals map[string]string
 }
 
-// change says when and why the store has changed an entry. The zero value means that the record has
-// no change for the entry.
+// change describes the latest creation, edit or drop of one scope or collection in the stored
+// manifest. The zero value means that no change is on record.
 type change struct {
 	// uid is the uid of the stored manifest that last created, edited or dropped the entry.
 	uid uint64
-	// created is the uid of the first stored manifest that had the entry, or 0 if all servers have
-	// had the entry. So any server that is known to have reached this uid has had the entry.
+	// created is the uid of the first stored manifest that contained the scope or collection. A
+	// server that is known to have received that manifest, or a later one, has had it too. The value
+	// is 0 if all servers have had it.
 	//
-	// Invariant: created is at most the field uid.
+	// Invariant: created <= uid.
 	created uint64
-	// isDirect means that another program has made the change directly on the servers, and that the
-	// store has only copied it from there. A change that the manager has acknowledged to a caller
-	// must never be lost, but no such promise was made for this one. So it may be overridden if a
-	// server turns up with a manifest that has a higher uid.
+	// isDirect means that the change wasn't requested through the manager. Another program has made
+	// it on the servers, and the store has only copied it. The manager never loses a change that it
+	// has acknowledged, but it has promised nothing for this one. So if a server turns up with a
+	// higher uid, that server's manifest may override the change.
 	isDirect bool
 }
 
@@ -96,13 +97,12 @@ type uidRange struct {
 
 func (r Record) hasChanged(k Key) bool { return r.changed[k].uid > 0 }
 
-// replace gives the record the new manifest m, and lists the differences from the old manifest in
+// replace makes m the record's manifest, and adds its differences from the old manifest to
 // r.changed.
 //
-// The argument requested has the entries that were changed at a caller's request. They are listed
-// even if the store never had them. All other differences are recorded as changes that another
-// program has made directly on the servers. The argument direct covers the uids of that program's
-// manifests.
+// The keys name the scopes and collections that a caller has asked the manager to change. These are
+// recorded even if the store never had them. All other differences are attributed to another
+// program, and the range gives the uids of the manifests that this program has sent to the servers.
 func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	changed := map[Key]change{}
 	maps.Copy(changed, r.changed)
@@ -118,16 +118,16 @@ func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	r.Manifest, r.changed, r.direct = m, changed, direct
 }
 
-// AfterRestore takes a stored record from a store that has turned out to be an older copy, and
-// returns the record to store instead.
+// AfterRestore adjusts a stored record after the store has been replaced with an older copy, and
+// returns the new text to store.
 //
-// The record lists the changes that some servers had yet to receive, and the manager would normally
-// insist on them. But they may have reached all servers long ago, and have been undone since. So
-// AfterRestore marks them as if another program had made them, which allows a server's manifest
-// with a higher uid to override them.
+// The old record may list changes that hadn't reached all servers yet. The manager would normally
+// keep applying these. But they may have been completed long ago, and reversed since. So
+// AfterRestore relabels them as changes made by another program, which a server's manifest with a
+// higher uid may override.
 //
-// It also removes the servers' refusals, because the next write finds any that still hold. [Record]
-// says why the other fields can stay.
+// It also forgets which servers were refusing the manifest, because the next write will show which
+// of them still do. [Record] explains why the other fields can stay.
 func AfterRestore(text []byte) []byte {
 	r, err := ParseRecord(text)
 	if err != nil || len(r.changed)+len(r.Refusals) == 0 {
@@ -141,12 +141,11 @@ func AfterRestore(text []byte) []byte {
 	return r.stored()
 }
 
-// baseline returns the uid of the latest stored manifest that a server is known to have had.
+// baseline returns the uid of the latest stored manifest that a server is known to have received.
 //
-// The baseline reveals changes that other programs have made directly on the server. Suppose that
-// the server now has a higher uid than its baseline, and that one of its entries differs from the
-// stored manifest. If the store hasn't changed that entry since the baseline, the server isn't just
-// behind, so another program must have changed the entry.
+// It helps to explain why a scope or collection differs between a server and the store. If the
+// store has changed it since the baseline, the server may just be behind. If not, and the server's
+// uid has risen above its baseline, another program must have changed it on the server.
 func (r Record) baseline(node string) uint64 {
 	if uid, isKnown := r.seen[node]; isKnown {
 		return uid
@@ -154,31 +153,31 @@ func (r Record) baseline(node string) uint64 {
 	return r.agreed
 }
 
-// IsOn reports whether a server is known to have had the record's manifest, and there is no
-// [Conflict].
-//
-// A server is normally read before it is sent a manifest, because the manifest drops any collection
-// that the manager doesn't know of. If IsOn returns true, that reading may be skipped, because the
-// server has had this very manifest before.
+// IsOn reports whether the stored manifest can be sent to a server without first reading the
+// server's own. That is the case if the server is known to have had this very manifest, and there
+// is no [Conflict]. For any other server, the stored manifest might drop collections that the
+// manager doesn't know of.
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
-// NeedsCopy reports whether the full manifest of one of a server's active vbuckets has to be read,
-// in addition to the server's own manifest. The argument uid is the uid of that vbucket's manifest,
-// or 0 if the server has no active vbucket. The vbucket's manifest is needed in three cases:
+// NeedsCopy reports whether it is necessary to read the full manifest of one of a server's active
+// vbuckets, because it may differ from the engine's manifest. The caller passes the uid of that
+// vbucket's manifest, or 0 if the server has no active vbucket. The read is necessary in three
+// cases:
 //
-//   - Its uid is higher than any that we know this server to have received from us.
-//   - Its uid is higher than the server's, so the server has forgotten its manifest in a restart.
-//   - Not all servers are known to have our latest manifest. One of them may have had other
-//     contents under the same uid. If this vbucket was promoted after replicating from that server,
-//     it has those contents too.
+//   - The vbucket has a higher uid than any that the server is known to have received from the
+//     manager.
+//   - The vbucket has a higher uid than its engine, which means that the engine has forgotten its
+//     manifest in a restart.
+//   - Some server isn't known to have the latest stored manifest. That server may have had
+//     different contents under the same uid. This vbucket may have replicated those contents before
+//     it was promoted.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
 	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
-// confirmed returns the record to store after its manifest has been sent. The argument servers
-// lists all of the bucket's servers, and the argument named taken lists those that now have the
-// manifest. The result notes that these servers are up to date. It no longer lists the changes that
-// all servers have received.
+// confirmed returns the record to store after its manifest has been sent. It takes all of the
+// bucket's servers, followed by those that have accepted the manifest. The new record shows the
+// latter as up to date, and no longer lists the changes that every server has received.
 func (r Record) confirmed(servers, taken []string) Record {
 	seen, agreed := map[string]uint64{}, r.UID
 	for _, node := range servers {
@@ -200,9 +199,10 @@ func (r Record) confirmed(servers, taken []string) Record {
 	return r
 }
 
-// recordJSON is the stored form of a record: the manifest with one more JSON key, "sharing". An
-// older manager takes the whole text for a manifest and sends it to the engines, which ignore that
-// key. The older manager keeps the key until it changes the manifest itself.
+// recordJSON is the stored form of a record: the manifest's JSON, with the other fields under the
+// extra key "sharing". This keeps older managers working. They treat the whole text as a manifest,
+// and send it to the engines, which ignore the extra key. They also preserve the key, until they
+// change the manifest themselves.
 type (
 	recordJSON struct {
 		manifestJSON
@@ -228,9 +228,9 @@ type (
 	}
 )
 
-// ParseRecord parses the field Collections of a bucket's stored document. If the text is
-// unreadable, ParseRecord returns the error together with the record of a new bucket. A caller can
-// go on with that record, and the servers' collections will then replace it.
+// ParseRecord parses the Collections field of a bucket's stored document. If the text is invalid,
+// it returns an error, but also a usable record: that of a new bucket. If the caller carries on
+// with this record, the next merge fills it with the collections that the servers have.
 func ParseRecord(text []byte) (Record, error) {
 	empty := Record{Manifest: Default(0)}
 	if len(text) == 0 {

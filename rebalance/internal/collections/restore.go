@@ -29,8 +29,9 @@ type Addition struct {
 	IsOriginal bool `json:"original,omitempty"`
 }
 
-// Apply makes the changes in m, and is meant to be called from an [Edit]. It skips the additions
-// that are not allowed, and returns their errors by name.
+// Apply makes the changes that the restore needs in a manifest. Call it from an [Edit]. If a scope
+// or collection can't be created, Apply skips it and carries on. The first result has the errors
+// for these, by name.
 func (r Restore) Apply(m *Manifest) (refused map[string]error, err error) {
 	if r.Whole != nil && m.Equal(Default(0).Successor()) {
 		whole, err := Parse(r.Whole)
@@ -67,8 +68,8 @@ func (r Restore) Apply(m *Manifest) (refused map[string]error, err error) {
 	return refused, nil
 }
 
-// restore makes one addition. If it fails, m is unchanged: a scope that was created for the
-// collection doesn't remain.
+// restore creates a scope or collection unless it exists. For a collection, it also creates the
+// scope if that is missing. If it returns an error, m is unchanged.
 func (m *Manifest) restore(a Addition) error {
 	if _, missing := m.Find(a.Name); missing == nil {
 		return nil

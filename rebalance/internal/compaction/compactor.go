@@ -39,17 +39,20 @@ const (
 type Options struct {
 	Buckets *store.Buckets
 	Send    enginecmd.Send
-	// Limit is how long a node may go without reading from its disk while it lists its files.
+	// Limit is the stall timeout for listing a bucket's files on a node. The node has to open each
+	// file, so the listing counts as stalled if the node reads nothing from disk for this long.
 	Limit time.Duration
 	// Default returns the current defaults for all buckets: whether compaction is disabled here,
 	// the percentage of a file that must be unused before it is compacted, and how many files a
 	// node compacts at once.
 	Default func() (disabled bool, threshold, perNode int)
-	// Settings returns a bucket's own settings: whether compaction is disabled, and the threshold,
-	// 0 for the default.
+	// Settings returns a bucket's own settings: whether its compaction is disabled, and the
+	// percentage of a file that must be unused before it is compacted. A percentage of 0 means that
+	// the default applies.
 	Settings func(ctx context.Context, bucket string) (disabled bool, threshold int)
-	// TombstoneAge returns how long a bucket keeps tombstones. Copies that were offline for longer
-	// are rebuilt.
+	// TombstoneAge returns how long a bucket keeps tombstones before compactions may purge them. A
+	// copy that has been offline for longer may have missed purged deletions, and so has to be
+	// rebuilt.
 	TombstoneAge func(ctx context.Context, bucket string) (time.Duration, error)
 	// EvictsKeys reports whether a node runs a bucket with full eviction.
 	EvictsKeys func(node, bucket string) bool

@@ -17,18 +17,21 @@ import (
 // so the ordinary compactions then free the space.
 
 const (
-	// sampleInterval is the least time between two samples of a bucket on a node.
+	// sampleInterval is the minimum time between two trial compactions (samples) of a bucket on a
+	// node.
 	sampleInterval = 5 * time.Minute
 	// sampleRate limits the average cost of compacting files as samples, in bytes of live data per
 	// second. After a large sample, the next one is delayed accordingly.
 	sampleRate = 256 << 10
 )
 
-// expiryMachine decides which files of a bucket on a node are compacted to find expired documents.
+// expiryMachine chooses which of a bucket's files on one node to compact in order to get rid of
+// expired documents. It compacts one file at a time as a sample, and the other actives too if the
+// sample shrinks enough.
 type expiryMachine struct {
-	// vb is the vbucket that was last compacted as a sample. The field data is the size of its live
-	// data before that compaction. It is 0 if there has been no sample, or if the sample has
-	// already caused the other actives to be compacted.
+	// vb is the vbucket whose file was last compacted as a sample, and data is the size of that
+	// file's live data beforehand. The size is reset to 0 once the sample has triggered the
+	// compaction of the other actives. It is also 0 before the first sample.
 	vb   uint16
 	data uint64
 	// due is the time for the next sample.

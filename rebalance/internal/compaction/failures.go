@@ -57,8 +57,9 @@ func (f *failures) record(file compactFile, err error) {
 	f.byFile[file] = Failure{file.Node, file.VB, err, f.byFile[file].times + 1}
 }
 
-// retain forgets the files that no longer need a compaction, for example because they were rebuilt.
-// threshold is the default for buckets without their own.
+// retain takes a new listing of the files, and forgets the failures of those that no longer need a
+// compaction, for example because they were rebuilt. The second argument is the fragmentation
+// threshold for buckets that don't set their own.
 func (f *failures) retain(listed []found, threshold int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -8,26 +8,29 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// longestRebalance limits how long a rebalance's target map prevents tombstones from being purged.
-// An interrupted rebalance may leave its target map in place indefinitely.
+// longestRebalance limits how long an unfinished rebalance suspends the purging of tombstones. A
+// rebalance counts as unfinished while the bucket has a target map. An interrupted rebalance may
+// leave that map in place indefinitely, so there has to be a limit.
 const longestRebalance = 3 * 24 * time.Hour
 
 // purgeNothing is a time before all tombstones. It can't be 0, for which an engine uses
 // its own default.
 var purgeNothing = time.Unix(1, 0)
 
-// If a stream resumes at a seqno below that of a purged tombstone, its copy is rolled back to zero.
-// A copy that is being built is most at risk, because its stream may resume among the oldest
-// changes. So nothing is purged during a rebalance.
+// Purging tombstones can force a rollback: if a stream resumes from a seqno below that of a purged
+// tombstone, its copy has to start again from zero. A copy that is being built is most at risk,
+// because its stream may resume among the oldest changes. So nothing is purged during a rebalance.
 //
 // Normally a compaction purges the tombstones that are older than the bucket's tombstone lifetime.
-// After a rebalance or a failover, it only purges those that were already that old when the map
-// changed. This restriction lasts for one tombstone lifetime.
+// But after a rebalance or a failover, the cutoff is frozen for one such lifetime. With a lifetime
+// of three days, for example, the compactions of the next three days only purge tombstones that
+// were already three days old when the map changed.
 
-// purges records the last change of each bucket's map, by bucket name. That time determines which
-// tombstones may be purged: see [purges.before]. The manager's start counts as a change, because
-// the manager doesn't know what happened earlier. A purges value is never modified, so that
-// goroutines can share it.
+// purges records, by bucket name, when each bucket's map last changed. Tombstones are kept for
+// longer after such a change: see [purges.before]. A newly started manager doesn't know the time of
+// the last change, so it assumes that the map has just changed.
+//
+// A purges value is never modified, so goroutines can share it.
 type purges map[string]mapChange
 
 type mapChange struct {
@@ -50,8 +53,8 @@ func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	return next
 }
 
-// before returns the time before which a bucket's tombstones may be purged. age is how
-// long they last.
+// before returns the cutoff for purging a bucket's tombstones: only those from before that time may
+// be purged. The second argument is the bucket's tombstone lifetime.
 func (p purges) before(doc store.BucketDoc, age time.Duration, now time.Time) time.Time {
 	changed := p.after([]store.BucketDoc{doc}, now)[doc.Name].at
 	switch {

@@ -110,7 +110,8 @@ func documentName(key string, collections map[uint32]string) string {
 	return fmt.Sprintf("%q in %s", rest, collections[id])
 }
 
-// contrast describes d by the first field in which it differs from other.
+// contrast takes two versions of a document, and returns a phrase that says how the first differs
+// from the second, such as "has seqno 12". It only mentions the first difference that it finds.
 func contrast(d, other verify.Document) string {
 	switch {
 	case d.Seqno == 0:

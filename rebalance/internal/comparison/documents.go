@@ -39,17 +39,17 @@ type documentCheck struct {
 	*Comparer
 	bucket string
 	values bool
-	// onlyKeys means that comparisons read streams of keys.
+	// onlyKeys means that only the copies' keys are streamed and compared, and not their documents.
 	onlyKeys bool
 	skew     time.Duration
-	// The field stuck maps a node to its error, if reading one of that node's copies has timed out
-	// because of the node's disk. The node's other copies are then not read, since each of them
-	// would take just as long to time out.
+	// stuck is a map from node name to error. A node is added when a read of one of its copies times
+	// out because of its disk. Reads of the node's other copies then fail at once with the same
+	// error, instead of each waiting for its own timeout.
 	stuck *sync.Map
-	// metSlowDisk is nil unless the caller is willing to try again. It is set to true if the
-	// attempt to read a copy times out on a disk that is merely slow: that copy's changes haven't
-	// reached the disk, but the disk keeps persisting other copies. The node is then not added to
-	// the field stuck.
+	// metSlowDisk tells the caller that a retry is worthwhile. A caller that won't retry leaves it
+	// nil. It is set to true if a read times out waiting for a copy to be persisted, although the
+	// node is still persisting other copies. The disk is then slow rather than stuck, so the node's
+	// other copies are still read.
 	metSlowDisk *atomic.Bool
 }
 
@@ -77,9 +77,10 @@ func (c documentCheck) examinePatiently(
 	return c.examine(ctx, vb, chain, replicas, before)
 }
 
-// verifyDocuments compares the documents of replicas that have caught up with their actives. The
-// report so far counts all of these replicas as equal, so verifyDocuments corrects it for those
-// that differ. The argument chains is the map that [Comparer.awaitCatchUp] has returned.
+// verifyDocuments compares the documents of the replicas that have caught up with their actives,
+// and adds any differences to the report. On entry, the report counts all of these replicas as
+// equal, so that count is reduced for each one that isn't. The vbucket map must be the one from
+// [Comparer.awaitCatchUp].
 func (c *Comparer) verifyDocuments(
 	ctx context.Context, values bool, chains vbmap.Map, replicas []verify.Verdict, report *cluster.VerifyReport,
 ) error {

@@ -34,10 +34,11 @@ func (e *examination) isUnreadable(node string) bool {
 	return wasRead && !isReadable
 }
 
-// readsAlone reports whether the active of a chain has to be read even if no replica can be
-// compared with it. The active must be read if it has no replica, or if it was found unreadable
-// before. The lack of a replica may itself be a sign of damage, because no replica can be built
-// from an unreadable active.
+// readsAlone reports whether a vbucket's active has to be checked for unreadable documents on its
+// own, even if there is no replica to compare it with. That is necessary if the active was found
+// unreadable before, or if it has no replicas. Missing replicas may themselves be a sign of damage,
+// because none can be built from an unreadable active. An active whose node isn't up is not
+// checked.
 func (c documentCheck) readsAlone(chain vbmap.Chain, before findings.Finding) bool {
 	isSuspect := len(chain.Members()) == 1 || before.IsUnreadable(chain.Active())
 	return isSuspect && c.Health.Node(chain.Active()).State == cluster.NodeUp
@@ -55,8 +56,9 @@ func (c documentCheck) examine(
 		suspects = []string{chain.Active()}
 	}
 	for _, r := range replicas {
-		// The replica may have caught up long ago, so check that again. If it has been emptied
-		// since, the comparison would find no difference, and would end the finding by mistake.
+		// This comparison may clear an earlier record of a fault, so make sure that the replica is
+		// still caught up. The last check may have been long ago. If the replica has been emptied
+		// since, the comparison would find no difference, and the record would be cleared by mistake.
 		if before.NeedsCheck() {
 			if err := c.requireCaughtUp(ctx, vb, r.Active, r.Node); err != nil {
 				e.pairs = append(e.pairs, comparedPair{Replica: r, err: err})
@@ -100,12 +102,13 @@ func (c documentCheck) examine(
 	return e
 }
 
-// lacking compares the keys of an active and a replica, when exactly one of the two copies is
-// unreadable. It returns the documents that the unreadable copy lists, but the readable copy lacks.
-// That happens if an old engine has built the readable copy from the unreadable one.
+// lacking checks whether a readable copy is missing documents that an unreadable copy still lists.
+// That happens if an old engine has built the one from the other, and silently skipped what it
+// couldn't read. Only keys are compared. The result is empty unless exactly one of the active and
+// the replica is unreadable.
 //
-// A key that only the readable copy lists proves nothing, and neither does an error, because the
-// damage may affect the keys too.
+// The damage may affect the unreadable copy's keys too. So errors are ignored, and so are keys that
+// only the readable copy has.
 func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Replica) verify.Result {
 	hasOneReadable := (e.isUnreadable(r.Active) && e.Readable[r.Node]) || (e.isUnreadable(r.Node) && e.Readable[r.Active])
 	if !hasOneReadable {
@@ -121,8 +124,9 @@ func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Rep
 	return keys
 }
 
-// addTo adds the differences to a report, which so far counts all compared replicas as equal. The
-// argument collections has the names of the bucket's collections.
+// addTo adds this vbucket's differences to a report. The report starts out counting every compared
+// replica as equal, so addTo also reduces that count. The map translates the bucket's collection
+// IDs to names.
 func (e *examination) addTo(report *cluster.VerifyReport, collections map[uint32]string) {
 	addUnreadable := func(replica string, nodes []string) {
 		keep := e.before.With(e.chain, e.Evidence).Keep(e.chain)
@@ -215,8 +219,9 @@ func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16)
 	return cmp.Or(err, requireAllRead(found[vb], report))
 }
 
-// requireAllRead takes the report on one vbucket, and fails if a copy that may be in sync couldn't
-// be checked. Such a copy may be readable, and so may be better than the unreadable one.
+// requireAllRead is called after one copy of a vbucket has turned out to be unreadable. It fails if
+// the report shows that another copy, which may be in sync, couldn't be checked. That copy might be
+// intact, so we can't conclude that there is no better one.
 func requireAllRead(f findings.Finding, report *cluster.VerifyReport) error {
 	for _, d := range report.Differences {
 		if d.Kind == cluster.NotCompared {

@@ -43,8 +43,9 @@ var (
 	errOtherHistory = errors.New("its copy was flushed, rolled back or replaced meanwhile")
 )
 
-// readings is a series of reads of a vbucket's copies, during which no copy may change its history,
-// for example by a rollback.
+// readings holds the state for reading a vbucket's copies several times. The results are only
+// comparable if no copy is rolled back or otherwise changes its history in between, so it remembers
+// each copy's position to detect that.
 type readings struct {
 	documentCheck
 	vb uint16
@@ -287,7 +288,9 @@ func (c documentCheck) isReadable(ctx context.Context, node string, vb uint16) (
 	return false, s.requireSameHistory(ctx, node)
 }
 
-// readOnce reads a copy, and returns the documents that its engine seems to have skipped.
+// readOnce reads all documents of a copy. Some engines silently skip the documents that they can't
+// read. To detect that, readOnce also streams the copy's keys, and returns the documents that have
+// a key but weren't sent. See [verify.CheckKeys] for the use of an earlier result.
 func (s *readings) readOnce(ctx context.Context, node string, earlier *verify.Result) (skipped verify.Result, err error) {
 	config, err := s.BucketConfig(ctx, s.bucket)
 	if err != nil {

@@ -46,9 +46,10 @@ func ofBucket(c cluster.Condition, bucket string, vbuckets int, format string, a
 	return cluster.Unmet{Condition: c, Bucket: bucket, VBuckets: vbuckets, Reason: bucket + fmt.Sprintf(format, args...)}
 }
 
-// unsettled lists the reasons why a cluster that is healthy and balanced may still not be settled:
-// failed-over nodes, stopping nodes and a maintenance window. A failed-over node has to be listed
-// here, because health and balance ignore it once it is out of the maps.
+// unsettled checks what [cluster.Settled] requires beyond health and balance. It returns an entry
+// for each failed-over node, for each stopping node, and for an open maintenance window.
+// Failed-over nodes have to be checked here, because the other two conditions ignore them once they
+// are out of the maps.
 func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, m := range s.Members {
 		if m.Membership != cluster.Active {
@@ -101,8 +102,8 @@ func BucketsOn(s cluster.Status, node string) (buckets []string) {
 	return buckets
 }
 
-// unhealthy lists the nodes and copies that are not working. A failed-over node only counts
-// while it has copies.
+// unhealthy lists the reasons why the cluster isn't healthy, such as nodes or copies that don't
+// work. A failed-over node is ignored, unless it is still in some bucket's map.
 func unhealthy(s cluster.Status) (unmet []cluster.Unmet) {
 	active := 0
 	for _, member := range s.Members {

@@ -25,12 +25,12 @@ type Caller struct {
 	HasBegun bool
 }
 
-// lasting lists the kinds of warning that don't keep a machine from getting permission to stop,
-// because a working machine can have them for weeks. Often all machines have such a warning, and
-// the cure is to reboot them one by one.
+// lasting lists the kinds of warning that don't block permission to stop a machine. A working
+// machine can have these warnings for weeks. Often all machines have the same one, and the cure is
+// to reboot them in turn, so blocking would prevent the cure.
 //
-// [cluster.WarningUnpersisted], which says that a node's disk lags behind, is listed for another
-// reason. Before a machine gets permission, its handover waits anyway until the other nodes have
+// [cluster.WarningUnpersisted], which means that a node's disk is lagging, is here for a different
+// reason. Blocking on it is unnecessary, because permission is only given once the other nodes have
 // written their changes to disk.
 var lasting = []cluster.WarningKind{
 	cluster.WarningDisk, cluster.WarningMemory, cluster.WarningQuota, cluster.WarningConnections,
@@ -55,8 +55,9 @@ func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	return slices.DeleteFunc(unmet, func(u cluster.Unmet) bool { return u.Node == c.Node })
 }
 
-// excuse returns the bucket's status b without the problems that shouldn't block the caller's stop:
-// the caller's own problems, and those that no waiting would cure.
+// excuse filters a bucket's status for a node that asks for permission to stop. It removes the
+// problems that are no reason to refuse: those of that node itself, and those that wouldn't go away
+// however long the node waited.
 func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
 	isOnlyOwn := func(p cluster.HealthProblem) bool { return slices.Equal(p.Nodes, []string{c.Node}) }
 	b.Problems, b.ProblemDetails = nil, slices.DeleteFunc(slices.Clone(ProblemsOf(b)), isOnlyOwn)
@@ -65,10 +66,9 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// Once the handover has begun, ignore b.Map, which counts the vbuckets that are moving or out
-	// of sync. The counts don't say which node is behind, and may be due to the handover's own
-	// moves. Ignoring them is safe, because the handover only ends once the copies on all other
-	// nodes have caught up.
+	// Once the node has begun to hand over, ignore the counts of moving and out-of-sync vbuckets. The
+	// handover's own moves may be the cause, and the counts don't show which node is behind. This is
+	// safe, because the handover doesn't end until the copies on all other nodes have caught up.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}
@@ -84,15 +84,15 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 	return b
 }
 
-// excuseClientProblems takes the problems that keep new clients from connecting, and returns those
-// that should block the caller's stop.
+// excuseClientProblems looks at the problems that keep new clients from connecting, and returns
+// those that are a reason to refuse the node permission to stop.
 //
-// If the caller's own node has a kind of problem, that kind is ignored on all nodes. Without this
-// rule, no machine could reboot to get a new certificate if all certificates expired together.
+// If the node has such a problem itself, problems of the same kind on other nodes are ignored too.
+// Otherwise, if all certificates expired together, no machine could reboot to get a new one.
 //
-// All of these problems are ignored once the caller is failed over, as it is at the end of its
-// handover. The status then no longer shows the caller's own problems, and clients lose nothing
-// more if the caller reboots.
+// Once the node is failed over, as it is at the end of its handover, nothing is returned. The
+// status then no longer shows which problems the node has, and its reboot can't make things worse
+// for clients.
 func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
 	if slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.FailedOver }) {
 		return nil

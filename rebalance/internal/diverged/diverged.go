@@ -31,8 +31,9 @@ type Saver interface {
 // ErrCannotSave means that a node's changes can't be saved until its setup changes.
 var ErrCannotSave = errors.New("saving diverged changes is not set up")
 
-// Mark is the marker for a diverged copy whose changes are being saved, or have been saved. It only
-// applies while the copy's high seqno equals High.
+// Mark is a note in the store that a copy is diverged, and that its changes are being saved or have
+// been saved. High is the copy's high seqno at that time. If the copy's high seqno changes, the
+// mark no longer applies.
 type Mark struct {
 	Node string `json:"node"`
 	workercmd.Tail
@@ -40,10 +41,13 @@ type Mark struct {
 	Saved bool   `json:"saved,omitempty"`
 }
 
-// CountAsDead corrects the states of the copies in answers. A diverged copy is made a replica while
-// its changes are saved, and stays one if the save is interrupted. Such a copy has a [Mark] in the
-// store, and CountAsDead changes its state in answers to dead. If the marks can't be read, it does
-// so for every replica that is outside its chain.
+// CountAsDead edits the nodes' reports of their copies, so that a diverged copy isn't mistaken for
+// an ordinary replica.
+//
+// A dead copy can't be streamed, so a diverged copy is made a replica while its changes are saved.
+// If the save is interrupted, it stays a replica. CountAsDead recognises such a copy by its [Mark]
+// in the store, and reports it as dead. If the marks can't be read, it plays safe, and reports as
+// dead every replica that isn't in its vbucket's chain.
 func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[string]workercmd.Copies) (err error) {
 	var marks []Mark
 	read := false

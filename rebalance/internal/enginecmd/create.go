@@ -23,7 +23,8 @@ import (
 type Create struct {
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
-	// HasManifest means that Config includes the bucket's collections. Only the manager needs it.
+	// HasManifest means that Config includes the bucket's collections manifest. It isn't sent to
+	// agents. The manager uses it to hold the command back while the stored manifest may be outdated.
 	HasManifest bool `json:"-"`
 }
 
@@ -36,8 +37,9 @@ type Created struct {
 	// State is set if the bucket cannot be used. It is the engine's name for the bucket's state,
 	// such as paused.
 	State string `json:"state,omitempty"`
-	// VBuckets is the maximum number of vbuckets of an existing bucket, or 0 if the engine doesn't
-	// report it. Map is the bucket's last published map.
+	// VBuckets and Map describe a bucket that already existed. VBuckets is the number of vbuckets
+	// that it is configured for, or 0 if the engine doesn't report that. Map is the vbucket map that
+	// was last published to the engine.
 	VBuckets int    `json:"vbuckets,omitempty"`
 	Map      []byte `json:"map,omitempty"`
 }
@@ -50,8 +52,8 @@ const (
 	createTimeout = time.Second
 )
 
-// CreateBucket creates a bucket on a node unless it exists, and returns when it has been loaded
-// from disk.
+// CreateBucket creates a bucket on a node, unless it already exists. It then waits until the engine
+// has loaded the bucket from disk.
 func CreateBucket(ctx context.Context, send Send, node string, c Create) (created Created, err error) {
 	var last error
 	for answered, found := false, false; ; {
@@ -82,8 +84,8 @@ func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) 
 	}
 	began := time.Now()
 	until := began.Add(createTimeout)
-	// Each attempt uses a new incarnation ID, because the engine may have restarted since the
-	// previous attempt.
+	// The ID identifies one load of the bucket, so that restarts can be detected. Generate a new one
+	// for each attempt, because the engine may have restarted since the previous attempt.
 	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewIncarnationID()+c.Config) })
 	if created.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !created.Found {
 		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {
@@ -124,7 +126,9 @@ func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began t
 	return "the engine could not create the bucket, and its log says why"
 }
 
-// read fetches what is needed to check that an existing bucket is the right one.
+// read fills in the number of vbuckets and the published map of a bucket that already existed. With
+// these, the caller can check that it is the expected bucket, and not another one with the same
+// name.
 func (c *Created) read(ctx context.Context, at Engine) error {
 	var unreadable error
 	err := at.Stats(ctx, "config", func(key, value string) {
@@ -206,15 +210,16 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, server.DeleteBucket(ctx, c.Bucket)
 }
 
-// Unload unloads a bucket from the engine, and keeps the bucket's files. It is for a bucket that
-// was loaded while its disk was full, and so refuses clients until it is loaded again. Each load of
-// a bucket is called an incarnation, and the field Load has the ID of the one to end. Unload
-// succeeds if that incarnation has ended already.
+// Unload unloads a bucket from the engine, but keeps its files. It is needed if the bucket was
+// loaded while the disk was full, because the bucket then refuses clients until it is loaded again.
 //
-// Unload uses a forced deletion, which the engine treats as a crash. The next load therefore starts
-// new failover log branches. That is needed because the unloaded incarnation couldn't write its own
-// new branches to disk. After a clean stop, the next load would continue the old branches, from
-// before the last crash.
+// Each load of a bucket has its own ID, and the field Load says which load to end. If that one has
+// already ended, the command succeeds without doing anything.
+//
+// The command uses a forced deletion, which the engine treats as a crash, so that the next load
+// adds new entries to the failover logs. The previous load should have added such entries, but
+// couldn't write them to the full disk. After a clean shutdown the engine would add none, and would
+// continue the histories from before the last crash.
 type Unload struct {
 	Bucket string `json:"bucket"`
 	Load   string `json:"load"`

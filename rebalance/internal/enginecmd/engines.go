@@ -91,10 +91,10 @@ func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
 	return &livenessConn{KV: conn, engines: e, node: node}, err
 }
 
-// livenessConn is a [LivenessConn] that makes later commands reconnect when it breaks. That is
-// needed because the engine's machine may have been replaced without closing its sockets. The idle
-// connections for commands wouldn't notice that, and would keep returning answers that they have
-// cached from the old engine.
+// livenessConn implements [LivenessConn]. When it breaks, the pooled connections for commands to
+// the same engine are replaced too. They might not notice by themselves that the engine is gone,
+// because a machine can disappear without closing its sockets. They would then keep returning
+// cached answers from the old engine.
 type livenessConn struct {
 	engineconn.KV
 	engines *Engines

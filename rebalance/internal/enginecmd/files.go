@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// ReadFileSupport asks whether vbuckets can be copied as files from and to an engine. Bucket means
-// that a bucket is selected.
+// ReadFileSupport asks whether an engine can send and receive vbuckets as whole files. Set Bucket
+// if the command is sent for a particular bucket, so that the bucket's storage settings are checked
+// too.
 type ReadFileSupport struct {
 	Bucket bool `json:"bucket,omitempty"`
 }

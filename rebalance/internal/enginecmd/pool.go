@@ -20,7 +20,8 @@ const (
 // since some take minutes.
 type Pool struct {
 	dial func(bucket string) (engineconn.KV, error)
-	// keepFailed keeps failed connections, so that their backoff also applies to the next command.
+	// keepFailed means that a connection stays in the pool after it has failed to connect. The next
+	// command then reuses it, and so observes its backoff instead of dialling again at once.
 	keepFailed bool
 	slots      chan struct{}
 	idle       HandleTable[idleConn]
@@ -34,13 +35,14 @@ type idleConn struct {
 	engineconn.KV
 	bucket   string
 	renewals int64
-	// failed means that connecting has failed. The entry is kept so that its retry
-	// delay still applies.
+	// failed means that the last attempt to connect has failed. The connection is only kept so that
+	// the next attempt observes its backoff.
 	failed bool
 }
 
-// NewPool returns a pool without connections. With keepFailed, it waits before it retries an engine
-// that has refused a connection.
+// NewPool returns an empty pool. If keepFailed is set, the pool backs off after a failure to
+// connect, and the backoff carries over to later commands. Otherwise each command may dial again at
+// once.
 func NewPool(dial func(bucket string) (engineconn.KV, error), keepFailed bool) *Pool {
 	return &Pool{
 		dial: dial, keepFailed: keepFailed, slots: make(chan struct{}, maxBusy),
@@ -98,14 +100,15 @@ func (p *Pool) Do(ctx context.Context, bucket string, exclusive bool, do func(ct
 	return do(ctx, Engine{KV: selected, Server: func() (engineconn.KV, error) { return take("") }})
 }
 
-// take returns an idle connection. If failed is set, it returns one whose attempt to
-// connect has failed.
+// take removes an idle connection for the bucket from the pool, and returns it. The second argument
+// selects between working connections (false) and those that have failed to connect (true).
 func (p *Pool) take(bucket string, failed bool) (conn idleConn, found bool) {
 	renewals := p.renewals.Load()
 	return p.idle.Take(func(i idleConn) bool { return i.bucket == bucket && i.renewals == renewals && i.failed == failed })
 }
 
-// takeNew returns a connection that is not connected yet.
+// takeNew returns a connection that has yet to connect. It prefers one from the pool whose last
+// attempt has failed, so that its backoff applies, and otherwise creates one.
 func (p *Pool) takeNew(bucket string) (idleConn, error) {
 	if conn, found := p.take(bucket, true); found {
 		return conn, nil

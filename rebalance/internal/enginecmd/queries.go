@@ -47,8 +47,9 @@ func Counters(send Send, node, bucket, group string, wanted func(name string) bo
 	}
 }
 
-// countersLimit is the timeout for reading the counters once, so that one lost answer doesn't hide
-// all later progress.
+// countersLimit is the timeout for one poll of the statistics that show an operation's progress.
+// Without it, one lost reply would block all further polls, and the operation would seem to have
+// stalled.
 const countersLimit = 2 * stall.Interval
 
 // ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts
@@ -96,7 +97,8 @@ func (c ReadCopy) Do(ctx context.Context, at Engine) (vbCopy Copy, err error) {
 	return vbCopy, err
 }
 
-// ReadPosition asks for the position of a readable copy.
+// ReadPosition asks for a copy's high seqno, purge seqno and UUID. The copy must be in a state in
+// which it can be streamed, so it must not be dead.
 type ReadPosition struct {
 	VB uint16 `json:"vb"`
 }
@@ -132,7 +134,8 @@ func (ReadFiles) Do(ctx context.Context, at Engine) (map[uint16]kv.FileSize, err
 	return at.VBucketFiles(ctx)
 }
 
-// ReadMap asks for the bucket's last published map, or the list of nodes.
+// ReadMap asks for the cluster configuration that was last published to the engine. If the command
+// is sent for a bucket, that is the bucket's map. Otherwise it is the list of the cluster's nodes.
 type ReadMap struct{}
 
 // Do implements [Command].
@@ -144,8 +147,9 @@ type ReadGuest struct {
 	Bucket string `json:"bucket"`
 }
 
-// Guest is the answer to [ReadGuest]. State is as in BucketState of [engineconn.KV]. Map is the
-// published map, and is set if the node has only the bucket's map.
+// Guest is the answer to [ReadGuest]. State is the bucket's state on the node, as
+// [engineconn.KV].BucketState returns it. If the node has nothing of the bucket but its published
+// map, Map is that map.
 type Guest struct {
 	State string `json:"state,omitempty"`
 	Map   []byte `json:"map,omitempty"`
@@ -189,7 +193,8 @@ type ReadManifest struct {
 // Manifest is the answer to [ReadManifest].
 type Manifest struct {
 	kv.Manifest
-	// Copies is the manifest uid of the active copy, which survives a restart.
+	// Copies is the uid of the manifest that the requested active vbucket uses. Unlike the engine's
+	// own manifest, a vbucket's manifest survives a restart.
 	Copies uint64 `json:"copies,omitempty"`
 }
 
@@ -240,8 +245,8 @@ func (c MeasureDisk) Do(_ context.Context, at Engine) (hoststat.Space, error) {
 	return at.Meter.Disk(c.Directory), nil
 }
 
-// ReadAdmission asks whether clients are admitted. If they are not admitted and the bucket hasn't
-// been loaded from disk yet, the command fails instead of answering.
+// ReadAdmission asks whether the engine lets clients use the bucket, that is, whether traffic is
+// enabled. If traffic is disabled and the bucket is still warming up, the command returns an error.
 type ReadAdmission struct{}
 
 // Admission is the answer to [ReadAdmission].

@@ -103,12 +103,13 @@ type Admit struct {
 	// any other active or pending copy, because clients could write to that copy. If Own is nil,
 	// nothing is checked.
 	Own []uint16 `json:"own"`
-	// Load identifies the incarnation of the bucket (one load of it from disk) that was admitting
-	// clients before they were shut out. The command fails if the bucket has been loaded again
-	// since. If Load is empty, any incarnation will do.
+	// Load guards against a restart between disabling traffic and enabling it again. Each load of the
+	// bucket from disk has its own ID, and the command fails unless the current ID is this one. If
+	// Load is empty, the ID isn't checked.
 	Load string `json:"load,omitempty"`
-	// UUIDs holds the expected UUIDs for some of the vbuckets in Own. A mismatch reveals a crash
-	// even if the agent or the engine has no incarnation ID.
+	// UUIDs has the expected vbucket UUIDs for some of the actives in Own. The command fails if one
+	// differs, because the engine must have crashed. This check works even with agents or engines for
+	// which the check of Load doesn't.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 
@@ -141,13 +142,14 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 // Clients are not admitted afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
-	// Delete means that the bucket is also removed from this engine, once it is empty.
+	// These fields say what happens once the copies have been deleted:
 	//
-	// Deleted gives the reason for the erasure: it is true if the bucket was deleted from the
-	// cluster, and false if it was flushed.
-	//
-	// After a flush, the copies are created again, empty and in their old states. But an active
-	// copy only stays active if its vbucket is in Actives. Otherwise it becomes dead.
+	//   - If Delete is set, the bucket is also removed from this engine.
+	//   - If Deleted is set, the bucket has been deleted from the cluster, so its copies stay
+	//     deleted. Otherwise the bucket was flushed, and the copies are created again, empty and in
+	//     their old states.
+	//   - Actives lists the vbuckets that may be active again after a flush. Any other copy that was
+	//     active becomes dead.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`

@@ -17,14 +17,13 @@ type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
-	// The field shut counts how often any of these connections has disabled a bucket's traffic.
-	// Each connection caches the fact that its node admits clients, and an increment invalidates
-	// all of those caches: see [admission].
+	// shut is incremented whenever any of these connections disables a bucket's traffic. That
+	// invalidates every connection's cached knowledge that traffic is enabled: see [admission].
 	shut atomic.Int64
-	// The field loaded remembers the seqnos that the active copies of a restarted engine had in
-	// their files. The seqnos are read and stored here before a collections manifest is sent,
-	// because the manifest may destroy that information: see loaded.go. It maps a [bucketOn] to its
-	// [loadedSeqnos]. An entry is removed when the bucket admits clients, or is deleted.
+	// loaded maps a [bucketOn] to its [loadedSeqnos]: the seqnos that the active copies had on disk
+	// when a restarted engine loaded them. Sending a collections manifest can make the engine forget
+	// these seqnos (see loaded.go), so they are saved here first. An entry is removed when the
+	// bucket's traffic is enabled, or when the bucket is deleted.
 	loaded sync.Map
 
 	mu sync.Mutex

@@ -28,10 +28,12 @@ import (
 // is safe. The copy then seems to share less history with its replicas than it does, so it is never
 // taken for a copy that has all their changes.
 
-// LoadedSeqnos returns the seqno that each active copy had when it was loaded from its file, or a
-// lower one if that can't be found out any more. It returns nil if the engine doesn't list its
-// checkpoints. The argument bucket must come from [KV].Pin. The argument copies has the states of
-// the copies, which the caller has read before.
+// LoadedSeqnos returns, for each active copy, the last seqno that was in its file when the engine
+// loaded it. If the exact seqno can no longer be determined, it returns a lower one. The result is
+// nil if the engine doesn't list its checkpoints.
+//
+// The connection must come from [KV].Pin, and the caller must already have read the states of the
+// copies.
 func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
 	loaded, err = firstCheckpoints(ctx, bucket, copies)
 	if err == nil {
@@ -46,8 +48,9 @@ func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketIn
 	return loaded, err
 }
 
-// firstCheckpoints returns, for each active copy, the seqno at which its first checkpoint since the
-// load begins. The seqno is 0 if that checkpoint is no longer in memory.
+// firstCheckpoints returns, for each active copy, the start seqno of the first checkpoint that the
+// engine created after loading the bucket. The seqno is 0 if the engine has since removed that
+// checkpoint from memory.
 func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (starts map[uint16]uint64, err error) {
 	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
 		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
@@ -67,9 +70,10 @@ func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	return starts, err
 }
 
-// correctDisplaced fills in the seqnos in the argument loaded for copies whose first checkpoint may
-// no longer be in memory. It uses the seqno that [sessionKV.SetManifest] has remembered, if there
-// is one. Otherwise it uses the start of the copy's newest failover log branch.
+// correctDisplaced fills the gaps that [firstCheckpoints] leaves for copies whose first checkpoint
+// is no longer in memory. For each of them, it uses the seqno that [sessionKV.SetManifest] has
+// saved, if there is one. Otherwise it uses the seqno of the newest entry in the copy's failover
+// log.
 func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	var remembered map[uint16]uint64
 	if s, ok := bucket.(sessionKV); ok {
@@ -96,13 +100,13 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	})
 }
 
-// correctInsideSnapshots corrects the seqnos in the argument loaded for copies that were promoted
-// in the middle of a snapshot, and have taken no write since.
+// correctInsideSnapshots corrects the result of [firstCheckpoints] for a special case: a replica
+// that was promoted in the middle of a DCP snapshot, and has taken no write since.
 //
-// The first checkpoint of such a copy begins at the start of that snapshot, so the copy would seem
-// to have lost the changes after it. The copy's persisted seqno is used instead. That is still the
-// last seqno of the file as it was loaded: if the active had written anything to disk since, that
-// write would have ended the snapshot.
+// The first checkpoint of such a copy begins at the start of that snapshot, and not at the end of
+// its file. The copy would therefore seem to have lost the changes in between, so its persisted
+// seqno is used instead. That seqno can't have risen since the file was loaded, because any write
+// to disk would have ended the snapshot.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {
@@ -123,15 +127,19 @@ func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv
 // bucketOn identifies a bucket on a node.
 type bucketOn struct{ node, bucket string }
 
-// loadedSeqnos is a result of [LoadedSeqnos]. It is only valid for the incarnation with that ID.
+// loadedSeqnos is a saved result of [LoadedSeqnos]. It also has the ID of the load of the bucket
+// that it describes, because it is no longer valid once the bucket has been loaded again.
 type loadedSeqnos struct {
 	incarnation string
 	seqnos      map[uint16]uint64
 }
 
-// SetManifest sends a collections manifest. New collections may push a copy's first checkpoint out
-// of memory, and [LoadedSeqnos] needs that checkpoint to tell what the copy had on disk. So if the
-// bucket doesn't admit clients yet, SetManifest first calls LoadedSeqnos, and remembers the result.
+// SetManifest sends a collections manifest to the engine.
+//
+// After a restart, that has a side effect. [LoadedSeqnos] uses each copy's first checkpoint to tell
+// what the copy had on disk, and creating collections can push that checkpoint out of memory. So if
+// the bucket's traffic isn't enabled yet, SetManifest first calls LoadedSeqnos, and saves the
+// result for later calls.
 func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) (err error) {
 	if s.pinned, err = s.Client(ctx); err != nil {
 		return err
@@ -162,8 +170,8 @@ func (s sessionKV) rememberSeqnos(ctx context.Context) error {
 }
 
 // rememberedSeqnos returns the result of [LoadedSeqnos] that [sessionKV.SetManifest] has saved for
-// this bucket and node. It returns nil if there is none, or if that result is from another load of
-// the bucket than the one that s is pinned to.
+// this bucket and node. It returns nil if nothing was saved, or if it was saved for a different
+// load of the bucket than the one on this connection.
 func (s sessionKV) rememberedSeqnos() map[uint16]uint64 {
 	found, _ := s.owner.loaded.Load(bucketOn{s.node, s.bucket})
 	loaded, _ := found.(loadedSeqnos)

@@ -54,9 +54,12 @@ type KV interface {
 	// Manifest and SetManifest read and set the bucket's collections manifest.
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
-	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and
-	// the ID of the bucket's incarnation on that connection. The ID is empty if the incarnation has
-	// none. The view need not be closed.
+	// Pin returns a KV that is tied to the current connection: if that connection breaks, its calls
+	// fail instead of reconnecting. So they can't reach an engine that has restarted. It need not be
+	// closed.
+	//
+	// Pin also returns the incarnation ID, which changes each time the engine loads the bucket. The
+	// ID is empty if the bucket was loaded without one.
 	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
@@ -82,9 +85,10 @@ type sessionKV struct {
 	node, bucket string
 }
 
-// admission caches the fact that a node admits clients, because asking the engine is expensive. The
-// cached fact is valid while two things hold: the current connection is still the one in the field
-// client, and the counter [Connections].shut still equals the field shut.
+// admission caches the fact that a bucket's traffic is enabled on a node, because asking the engine
+// is expensive. Its fields record the connection and the value of [Connections].shut at the time.
+// If either has changed, the engine may have restarted or traffic may have been disabled, so the
+// cached fact is stale.
 type admission struct {
 	client *kv.Client
 	shut   int64

@@ -36,7 +36,7 @@ type Options struct {
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	// Losing is called before an erasure causes a possible loss, and must store that loss.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
-	// Changed makes the publisher send a bucket's map to the nodes.
+	// Changed is called to have a bucket's map published to the nodes again.
 	Changed func(bucket string)
 	Log     *slog.Logger
 }
@@ -45,8 +45,8 @@ type Options struct {
 // they must not be used. Its methods may be called from any goroutine.
 type Eraser struct {
 	Options
-	// writing is held while the list of erasures in the store is changed. mu guards the
-	// copy in memory.
+	// writing serialises updates of the list of pending erasures in the store. mu guards the
+	// in-memory copy of that list, which is the field below it.
 	writing sync.Mutex
 	mu      sync.Mutex
 	left    []store.Erasure
@@ -89,10 +89,10 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) })
 }
 
-// Flushed must be called before a flush is reported as done. The argument mayServe lists the nodes
-// that may be serving clients. Flushed records which of them haven't been emptied yet. Such a node
-// may go on accepting writes, which its late erasure will delete, so that erasure has to report a
-// possible loss.
+// Flushed must be called before a flush is reported as done. The caller lists the nodes that may be
+// serving clients, and Flushed records which of them have missed the flush so far. Such a node may
+// accept new writes, and those are deleted too when the node is finally emptied. The record makes
+// sure that this is reported as a possible loss.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -133,11 +133,13 @@ func (e *Eraser) logDropped(erasure store.Erasure) {
 	e.Log.With("part", "eraser", "bucket", erasure.Bucket).Error("erasure_not_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
 
-// withErasure returns the list of pending erasures with one more added, and removes the overlaps:
+// withErasure adds a flush or a deletion to the list of pending erasures, and avoids duplicate
+// work:
 //
-//   - The deletion of a bucket replaces that bucket's pending flushes, and takes over their nodes.
-//   - A node is left out of the new erasure if it still has to erase a bucket of the same name,
-//     because that earlier erasure will empty the node anyway.
+//   - A deletion makes the bucket's pending flushes unnecessary. They are removed, and their nodes
+//     are added to the deletion.
+//   - If a node already has a pending erasure for a bucket of the same name, that will empty the
+//     node anyway, so the node is left out of the new erasure.
 func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
 	if added.Deleted {
 		left = slices.DeleteFunc(left, func(other store.Erasure) bool {
@@ -328,8 +330,8 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 	if err := e.EndReplications(ctx, erasure.Bucket, node); err != nil {
 		return result, err
 	}
-	// If the bucket was only opened to erase it, it is deleted again, and recreated
-	// when it is needed.
+	// If the engine didn't have the bucket until we created it above, remove it again afterwards,
+	// even for a flush. It will be created again when it is needed.
 	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
 	if !erasure.Deleted {
 		doc, err := e.Buckets.Get(ctx, erasure.Bucket)
@@ -343,10 +345,10 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// If the active has missed the flush and kept serving clients, it may have accepted
-			// writes after the flush was reported as done. Erasing the active deletes those writes,
-			// so that is a possible loss. So is erasing one of its replicas: if the active never
-			// returns, the replicas are the only place where those writes could have survived.
+			// An active that has missed the flush may have gone on accepting writes after the flush was
+			// reported as done. Erasing it now deletes those writes, so report a possible loss. The same
+			// goes for its replicas, which may have the only surviving copies of those writes if the
+			// active never returns.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

@@ -23,8 +23,9 @@ func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) 
 	return f.admit(ctx, catalog.Requested(request), true)
 }
 
-// admit is [Failovers.assess] for callers that need no report. The nodes aren't queried if their
-// answers can't change the verdict.
+// admit returns an error if a failover must not start. It is like [Failovers.assess], but produces
+// no report. That lets it skip querying the nodes if the request allows an unsafe failover, because
+// their replies then couldn't lead to a refusal.
 func (f *Failovers) admit(ctx context.Context, request catalog.Failover, forecast bool) error {
 	if !request.AllowUnsafe {
 		_, err := f.assess(ctx, request, forecast)
@@ -118,11 +119,12 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 	}), ctx.Err()
 }
 
-// storedFacts returns the facts that come from the store.
+// storedFacts gathers the inputs for a failover decision that are available from the store.
 //
-// A failover normally also removes the nodes of earlier failovers from the buckets. But an earlier
-// failover may have skipped a bucket, which now waits for the node to come back. Such a node stays
-// in that bucket, unless this is an operator's request that names the node.
+// These include which failed-over nodes must stay in each bucket. A failover normally removes all
+// failed-over nodes from a bucket, including those of earlier failovers. But if an earlier failover
+// has skipped the bucket, the bucket is waiting for its node to come back. That node is only
+// removed if an operator names it in the request.
 func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request.FailoverRequest, docs: docs,
@@ -178,8 +180,9 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
 
-// servingNodes returns the subset of nodes that may keep serving clients after a failover, because
-// their agents can't be reached.
+// servingNodes returns those of the given nodes that might keep serving clients after they are
+// failed over. These are the nodes that aren't known to be down, but can't be told to stop, because
+// their agents are unreachable.
 func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving []string, err error) {
 	err = f.poll(ctx, func() (sure bool) {
 		serving, sure = nil, true

@@ -71,9 +71,9 @@ func (f *Failovers) Run(ctx context.Context, request catalog.Failover) (*cluster
 	return f.Execute(ctx, request, f.storedFacts(request, docs).scope(), nil)
 }
 
-// Execute carries out a failover that has been checked. The failover is recorded in the store
-// before anything changes, so that it can be resumed. edit, if not nil, is applied in the same
-// write.
+// Execute carries out a failover that has already passed its checks. Before it changes anything, it
+// records the failover in the store, so that another manager can resume it. The last argument is an
+// optional edit of the [catalog.Healing] state, which is stored in the same write.
 func (f *Failovers) Execute(
 	ctx context.Context, request catalog.Failover, scope Scope, edit func(*catalog.Healing),
 ) (*cluster.FailoverReport, error) {

@@ -22,7 +22,8 @@ type facts struct {
 	// active and failedOver are the members, and statuses has the state of each.
 	active, failedOver []string
 	statuses           map[string]cluster.NodeStatus
-	// spared are the nodes that keep their copies, by bucket, although they are failed over.
+	// spared lists, by bucket, the failed-over nodes that this failover leaves in the bucket, with
+	// their copies: see [Failovers.storedFacts].
 	spared map[string][]string
 	// handedOver are the nodes that have left each bucket in a handover.
 	handedOver map[string][]string
@@ -35,8 +36,9 @@ type facts struct {
 	serving []string
 }
 
-// leavingNodes returns the nodes that the failover removes from a bucket. They include the nodes of
-// incomplete earlier failovers, which the current failover completes.
+// leavingNodes returns the nodes that this failover removes from a bucket. Besides the requested
+// nodes, these are the nodes that are already marked as failed over, because an earlier failover
+// may not have finished removing them. The nodes in f.spared are left out.
 func (f *facts) leavingNodes(bucket string) []string {
 	return lists.Exclude(lists.Union(f.request.Nodes, f.failedOver), f.spared[bucket]...)
 }
@@ -54,7 +56,8 @@ func (f *facts) scope() Scope {
 	return scope
 }
 
-// verdictOn returns why one bucket can't be failed over completely and safely, given its dry run.
+// verdictOn judges the dry run of one bucket's failover. It returns nil if the failover would be
+// complete and safe, and otherwise the reason why not.
 func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.BucketFailover) error {
 	if len(dryRun.Errs) > 0 { // the losses are unknown
 		return errors.Join(dryRun.Errs...)
@@ -70,9 +73,11 @@ func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.Bucket
 	return cmp.Or(one.verdict(), dryRun.Problem())
 }
 
-// verdict returns why the failover must not start, or nil. It may be called before the fields
-// losses and serving are filled in. Those fields can only add reasons to refuse, so an early
-// refusal is final, whereas an early nil is not.
+// verdict returns the reason why the failover must not start, or nil if it may.
+//
+// It can also be called for an early check, before f.losses and f.serving have been filled in.
+// Those fields can only add reasons to refuse. So an error from an early check is final, but after
+// nil the check has to be repeated with them.
 func (f *facts) verdict() error {
 	if !f.request.Force {
 		if err := checkSuccessors(f.docs, f.request.Nodes, func(node string) cluster.NodeStatus { return f.statuses[node] }); err != nil {
@@ -97,12 +102,13 @@ func (f *facts) verdict() error {
 	return nil
 }
 
-// checkCollections refuses a failover that would lose a collection. That can happen while the
-// servers disagree about their collections (see [collections.Conflict]), if a leaving server has a
-// collection that the remaining servers lack.
+// checkCollections refuses a failover that would lose a collection, because a leaving server has it
+// and a remaining server doesn't. That can only happen while the servers disagree about their
+// collections: see [collections.Conflict].
 //
-// The refusal can't be overridden. After such a failover, a node's vbuckets would have both of the
-// conflicting collections, although the node's manifest would show only one.
+// Not even an unsafe failover may override this refusal. It would leave a node with one of the
+// conflicting collections in some vbuckets and the other in others, while the node's manifest
+// showed only one.
 func (f *facts) checkCollections() error {
 	for _, doc := range f.docs {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one

@@ -31,40 +31,41 @@ import (
 // have been compared with all others. The field Recheck makes package scrub compare the copies in
 // the chain, even if the finding has ended.
 type Finding struct {
-	// Copies describes the copies that the finding is about, by node. They may be inside or outside
-	// the chain. A copy that has no entry is not good while the finding is open.
+	// Copies has what is known about each copy that is involved, by node. It may include copies that
+	// have left the chain. While the map has entries, any copy that it doesn't list is not trusted:
+	// see [Finding.IsGood].
 	//
-	// Invariant: Copies is empty unless some of these copies differ or are unreadable. The finding
-	// is open exactly while Copies is not empty.
+	// Invariant: Copies is empty unless some of the copies differ or are unreadable. A finding is
+	// called open while Copies isn't empty.
 	Copies map[string]Copy `json:"copies,omitempty"`
-	// Right identifies the copies that are known to have the correct documents: those whose
-	// [Copy].Variant has this number. It is 0 if that is unknown.
+	// Right says which copies have the correct documents, or is 0 if that is unknown. Equal copies
+	// share a number, their [Copy].Variant, and Right is the number of the correct ones.
 	//
-	// It is set when an operator chooses a copy. It is also set when a comparison shows that the
-	// copies only differ in their expiries, and that one copy has the latest ones. It is reset when
-	// a comparison finds a new difference.
+	// It is set when an operator chooses a copy, or when the copies only differ in their expiries and
+	// one copy has the latest ones. It goes back to 0 when a comparison finds a new difference.
 	Right int `json:"right,omitempty"`
 	// Kind says how the copies differed in the latest comparison that found a difference.
 	Kind cluster.DifferenceKind `json:"kind,omitempty"`
 	// Base is the node that the other copies were compared with in the latest comparison that found
 	// a difference. It had the active at that time. Its copy may have been deleted since.
 	Base string `json:"base,omitempty"`
-	// Values means that a difference was found by a comparison that included the documents' values.
-	// Later comparisons must then include the values too, or they could miss the difference and end
-	// the finding by mistake.
+	// Values means that the difference was found by a comparison that included the documents' values.
+	// Later comparisons must include the values too, or they could wrongly conclude that the
+	// difference is gone.
 	Values bool `json:"values,omitempty"`
-	// Obsolete lists the nodes whose copies were not good when the finding ended. These copies must
-	// not be reused. A node stays listed until its copy is deleted.
+	// Obsolete lists the nodes that still have an unreadable or suspect copy, although the fault has
+	// been resolved for the copies in the chain. Such a copy must not be reused. A node stays listed
+	// until its copy is deleted.
 	//
 	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`
-	// Due is the Unix time at which the active may begin to expire documents that live longer in
-	// another copy. Once that time has come, a possible loss is reported. Due is 0 if the active
-	// wasn't in doubt at the last update, or had no such document.
+	// Due is the Unix time at which the active may start to lose documents by expiring them too
+	// early, that is, earlier than another copy would. When that time comes, a possible loss is
+	// reported. Due is 0 if the active has no such documents, or is trusted.
 	//
-	// Each [Records.Update] copies the time from the active's [Copy].Expires. It is kept in a field
-	// of its own so that the next update can still report the loss, even if the active has changed
-	// or the finding has ended meanwhile.
+	// Each [Records.Update] refreshes Due from the active's [Copy].Expires. Having a separate field
+	// lets the next update report the loss even if the active has changed in between, or the copies
+	// no longer differ.
 	Due int64 `json:"due,omitempty"`
 	// Reported is the latest value of Due for which a loss has been reported, so that no loss is
 	// reported twice. It never decreases.
@@ -78,23 +79,24 @@ type Finding struct {
 
 // Copy is what is known about one copy.
 type Copy struct {
-	// Variant groups the copies: those with the same number are assumed to have the same documents.
-	// Copies get different numbers if they are known to differ. A new copy that hasn't been
-	// compared may also get a number of its own, because it may differ. The number is always
-	// positive.
+	// Variant is a positive number that labels a group of equal copies. Copies with the same number
+	// are assumed to have the same documents, and copies that are known to differ get different
+	// numbers. A new copy that hasn't been compared yet may get a number of its own, to be on the
+	// safe side.
 	Variant int `json:"variant"`
-	// Documents is how many documents differed from the copy on [Finding].Base when the two copies
-	// were compared.
+	// Documents is the number of documents in which this copy differed from the active when the two
+	// were compared. [Finding].Base names the node that had the active.
 	Documents int `json:"documents,omitempty"`
-	// Unreadable means that the node failed to read some documents of the copy, the last time it
-	// tried. An unreadable copy is never good.
+	// Unreadable means that the node failed to read some of the copy's documents the last time it
+	// tried. [Finding.IsGood] is false for such a copy.
 	Unreadable bool `json:"unreadable,omitempty"`
 	// Expires is the earliest Unix time at which a document may expire in this copy although it
 	// lives longer in another copy. It is 0 if no such document is known.
 	Expires int64 `json:"expires,omitempty"`
 }
 
-// IsOpen reports whether copies differ or are unreadable.
+// IsOpen reports whether the vbucket has an unresolved fault: some of its copies differ, or are
+// unreadable.
 func (f Finding) IsOpen() bool { return len(f.Copies) > 0 }
 
 // NeedsCheck reports whether the vbucket's copies have to be compared again: because the finding is
@@ -113,9 +115,13 @@ func (f Finding) hasVariants() bool {
 // IsUnreadable reports whether a node has failed to read its copy.
 func (f Finding) IsUnreadable(node string) bool { return f.Copies[node].Unreadable }
 
-// IsGood reports whether a node's copy is good, as the package documentation defines that. While
-// the finding is open, a copy that was built after the finding was made isn't good until it has
-// been compared. Without an open finding, every copy is good unless it is obsolete.
+// IsGood reports whether a node's copy can be trusted.
+//
+// While the vbucket has an unresolved fault (see [Finding.IsOpen]), the copy must be readable. If
+// copies differ, it must also be one of those that are known to be correct. A copy that was built
+// after the fault was found isn't trusted until it has been compared.
+//
+// At other times every copy is trusted, except those listed in Obsolete.
 func (f Finding) IsGood(node string) bool {
 	if !f.IsOpen() {
 		return !slices.Contains(f.Obsolete, node)
@@ -141,17 +147,18 @@ func (f Finding) Names(node string) bool {
 }
 
 // Protects reports whether a node's copy must be kept, because it may be better than the active of
-// the given chain. A copy is called good if it is readable and not in doubt: see [Finding.IsGood].
-// The first of these rules that applies decides:
+// the given chain. That depends on which copies can be trusted, according to [Finding.IsGood]. The
+// first rule that matches decides:
 //
-//   - If the active is good, nothing is protected.
-//   - If the chain has no active, nothing is protected. Such a vbucket is lost, and other checks
-//     protect its old copies.
-//   - If the active is unreadable and the chain has no good copy, every copy in the chain is
-//     protected. Even a good copy outside the chain can't replace them, because it lacks the newer
+//   - If the active is trusted, no copy has to be kept.
+//   - If there is no active, no copy has to be kept on these grounds. The vbucket is lost, and
+//     other checks preserve its old copies.
+//   - If the active is unreadable and no copy in the chain is trusted, all copies in the chain are
+//     kept. Even a trusted copy outside the chain is no substitute, because it lacks the newer
 //     documents.
-//   - If there are good copies, those are protected.
-//   - Otherwise all copies in the chain and in the finding are protected.
+//   - If some copies are trusted, those are kept.
+//   - Otherwise any copy may be the correct one, so all copies in the chain or in the finding are
+//     kept.
 func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	_, isKnown := f.Copies[node]
 	switch {
@@ -171,14 +178,14 @@ func (f Finding) Outside(chain vbmap.Chain) []string {
 	return lists.Keep(lists.Exclude(f.nodes(), chain...), func(node string) bool { return f.Protects(node, chain) })
 }
 
-// Shielded is called when the janitor has had to promote a copy, even though that copy may be in
-// doubt. It takes the new chain, and returns the chain to use instead, which may have one replica
-// fewer.
+// Shielded saves one replica from an active that may expire documents too early. It is called with
+// the new chain after the janitor has been forced to promote a copy that may be faulty, and returns
+// the chain to use instead.
 //
-// An active whose documents expire too early deletes them from its replicas too. If the promoted
-// copy may do that, Shielded takes one replica out of the chain, so that this replica keeps the
-// documents. It chooses a replica that differs from the active, and may be better: see
-// [Finding.Protects]. If such a better copy is already outside the chain, the chain stays as it is.
+// When an active expires a document, it deletes the document from its replicas too. So if the new
+// active may have wrong expiries, Shielded takes one replica out of the chain, where the deletions
+// can't reach it. It picks one that differs from the active and may be better: see
+// [Finding.Protects]. If such a copy is already outside the chain, the chain is returned unchanged.
 func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
 	mayExpireEarly := f.Kind == cluster.DiffersExpiry || f.Copies[chain.Active()].Expires != 0
 	if !mayExpireEarly || len(f.Outside(chain)) > 0 {
@@ -200,12 +207,15 @@ func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 	return !f.IsUnreadable(chain.Active()) && !f.Protects(node, chain)
 }
 
-// Allows reports whether a voluntary step may replace a vbucket's old chain with the new one. While
-// the finding is open, a step has to meet three conditions:
+// Allows reports whether a vbucket's chain may be changed by an operation that could wait, such as
+// a rebalance. Any change is allowed unless copies differ or are unreadable. In that case, three
+// conditions must hold:
 //
-//   - If the active changes, the new active is a good copy that is already in the old chain.
-//   - No protected copy leaves the chain, unless the new active is good.
-//   - Each node that joins the chain may get a copy, according to [Finding.MayBuild].
+//   - If the active changes, the new one is already in the old chain, and is trusted: see
+//     [Finding.IsGood].
+//   - No copy that may be better than the active leaves the chain, unless the new active is
+//     trusted: see [Finding.Protects].
+//   - [Finding.MayBuild] allows a new copy on each node that joins the chain.
 func (f Finding) Allows(old, new vbmap.Chain) bool {
 	if !f.IsOpen() || old.Active() == vbmap.Undefined {
 		return true
@@ -218,10 +228,12 @@ func (f Finding) Allows(old, new vbmap.Chain) bool {
 	return !slices.ContainsFunc(lists.Exclude(old, new...), mustStay) && !slices.ContainsFunc(lists.Exclude(new, old...), cannotJoin)
 }
 
-// closest returns a chain that the finding allows, and that is as close as possible to the wanted
-// chain. It keeps the old chain's active, and any of its replicas that may be better than the
-// active (see [Finding.Protects]). It fills the other slots first with nodes from the wanted chain,
-// then with nodes from the old chain, and then with the spare nodes.
+// closest returns a compromise for a vbucket that may not get its wanted chain: the nearest chain
+// that [Finding.Allows] accepts.
+//
+// The old active stays, and so do the replicas that may be better than it: see [Finding.Protects].
+// The remaining slots are filled from the wanted chain if possible, then from the old chain, and
+// then from the spare nodes.
 func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 	fixed := lists.Union(old[:1], lists.Keep(old.Members(), func(node string) bool { return f.Protects(node, old) }))
 	possible := lists.Keep(lists.Union(wanted.Members(), old.Members(), spare), func(node string) bool {
@@ -234,10 +246,10 @@ func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 // Bucket has the findings of a bucket, by vbucket. A vbucket without an entry has the zero Finding.
 type Bucket map[uint16]Finding
 
-// Restrict takes the current map and the target map of a rebalance, and limits the rebalance to
-// what the findings allow. It returns the map to aim for instead, and the vbuckets that can't have
-// their chains from the target map. Those vbuckets still get their missing replicas where the
-// findings allow that, if necessary on the nodes in the argument spare.
+// Restrict removes from a rebalance's target map the moves that are unsafe because a vbucket's
+// copies differ or are unreadable. It returns the adjusted target map, and the vbuckets whose
+// target chains it has changed. Those vbuckets still get their missing replicas where that is safe,
+// if necessary on one of the spare nodes.
 func (b Bucket) Restrict(current, target vbmap.Map, spare []string) (allowed vbmap.Map, skipped []uint16) {
 	allowed = slices.Clone(target)
 	for _, vb := range b.Open() {
@@ -254,9 +266,9 @@ func (b Bucket) Open() []uint16 {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool { return !b[vb].IsOpen() })
 }
 
-// Needing returns the vbuckets whose copies are in doubt, and that can't do without one of the
-// given nodes. Such a vbucket needs the node that has its active in the given map. It also needs
-// any node whose copy may be better than the active: see [Finding.Protects].
+// Needing returns the vbuckets that can't spare one of the given nodes, because their copies differ
+// or are unreadable. Such a vbucket has to keep its active, and every copy that may be better than
+// the active: see [Finding.Protects].
 func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		isNeeded := func(node string) bool { return node == chains[vb].Active() || b[vb].Protects(node, chains[vb]) }
@@ -264,12 +276,13 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	})
 }
 
-// WithoutIntactCopy returns the vbuckets for which an old copy on the given node could be the only
-// intact one. A vbucket qualifies if all of these hold:
+// WithoutIntactCopy returns the vbuckets for which the given node may have the last intact copy,
+// left over from when it was in their chains. These are the vbuckets for which all of the following
+// hold:
 //
-//   - Its active is unreadable.
-//   - No other copy is known that is readable and not in doubt.
-//   - Its finding doesn't mention the node, so nobody has checked whether the node has a copy.
+//   - The active is unreadable.
+//   - No trusted copy is known: see [Finding.IsGood].
+//   - Nobody has checked yet whether the node has a copy, so the finding doesn't mention the node.
 func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)

@@ -24,8 +24,11 @@ type Evidence struct {
 	// the number of documents that the readable copy lacks. If it lacks none, there is no entry,
 	// because equal keys don't prove that the copies are equal.
 	Differing map[string]int
-	// Kind says how the copies differ. Keep is the node with the best copy, or empty if that is
-	// unknown. Values means that the comparison included the documents' values.
+	// These fields describe the differences:
+	//
+	//   - Kind says how the copies differ.
+	//   - Keep names the node with the best copy, or is empty if that is unknown.
+	//   - Values is true if the documents' values were compared too.
 	Kind   cluster.DifferenceKind
 	Keep   string
 	Values bool
@@ -56,9 +59,9 @@ func (f Finding) unusedVariant() int {
 	return highest + 1
 }
 
-// presumedVariant returns the variant for a copy that the finding doesn't know yet. If all known
-// copies are of one variant, the new copy is assumed to be of that variant too. Otherwise there is
-// no telling which copies it equals, so it gets a variant of its own.
+// presumedVariant returns the [Copy].Variant, the number that equal copies share, for a copy that
+// hasn't been compared yet. If all known copies are equal, the new one is assumed to equal them
+// too. Otherwise there is no telling which of them it equals, so it gets an unused number.
 func (f Finding) presumedVariant() int {
 	if f.IsOpen() && !f.hasVariants() {
 		return f.Copies[f.nodes()[0]].Variant
@@ -66,8 +69,8 @@ func (f Finding) presumedVariant() int {
 	return f.unusedVariant()
 }
 
-// With returns the finding that results from adding the evidence e, which comes from reading the
-// copies in the given chain. It may open a finding, change it or end it.
+// With returns the finding updated with the result of reading and comparing the copies in a chain.
+// That result may reveal a fault, add to what is known about one, or show that it is gone.
 func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	hasRival := len(f.Outside(chain)) > 0
 	f = f.clone()
@@ -90,10 +93,10 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// If the active equals a replica that is known to have the correct documents, the active has
-	// them too. That doesn't follow if hasRival is set, which means that a possibly better copy is
-	// outside the chain. A faulty active may then have spoiled the correct replica and so made the
-	// two equal, in which case only the copy outside the chain is still correct.
+	// If the active now equals a replica that is known to be correct, the active is normally correct
+	// too. But the two can also become equal because a faulty active has spoiled the replica. So
+	// don't draw that conclusion if a possibly better copy exists outside the chain: it may be the
+	// only correct one left.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
@@ -121,13 +124,12 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	return f.in(chain)
 }
 
-// WithOldCopies returns the finding after old copies of the vbucket have turned up on the given
-// nodes, outside the chain. The finding doesn't know these copies yet, because their nodes couldn't
-// be asked when it was made.
+// WithOldCopies updates the finding when nodes outside the chain turn out to have old copies of the
+// vbucket. These nodes couldn't be asked when the fault was found.
 //
-// The old copies only matter if the active is unreadable, and the chain has no readable copy that
-// is beyond doubt. They may then have the documents that the active can't read. So they are added
-// to the finding, which keeps them from being deleted. In all other cases the finding is unchanged.
+// The old copies only matter if the active is unreadable and the chain has no trusted copy. They
+// may then be the last source of the documents that the active can't read. So they are added to the
+// finding, which protects them from deletion. In all other cases the finding is returned unchanged.
 func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	if !f.IsUnreadable(chain.Active()) || f.Keep(chain) != "" {
 		return f
@@ -141,12 +143,12 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	return f
 }
 
-// WithNewCopies returns the finding after new replicas in the given chain have received their
-// documents. The function hasData reports whether a node's copy has received any.
+// WithNewCopies updates the finding after new replicas have been built from the chain's active. The
+// callback reports whether a node's copy has received any data yet.
 //
-// If the active is readable but may have wrong documents, the new replicas may have them too. So
-// they are recorded as equal to the active, until they are compared. Without that record, they
-// would no longer be in doubt once the active had left the chain, although they were built from it.
+// If the active is readable but may have wrong documents, the new replicas have inherited them. So
+// they are recorded as equal to the active, until a comparison shows otherwise. Without that
+// record, they would be trusted as soon as the suspect active left the chain.
 func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool) Finding {
 	source, isKnown := f.Copies[chain.Active()]
 	if !isKnown || source.Unreadable || f.IsGood(chain.Active()) {
@@ -189,28 +191,30 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	return f.in(chain)
 }
 
-// The method named in returns the finding as it applies to a vbucket with the given chain. A copy
-// is called bad if it is unreadable or in doubt: see [Finding.IsGood].
+// The method named "in" returns the finding brought up to date with the vbucket's current chain.
+// What happens depends on the copies that can't be trusted, according to [Finding.IsGood]:
 //
-// The finding ends if there is no bad copy, or if the active is good and all bad copies are outside
-// the chain. In the second case, the bad copies are listed in Obsolete.
-//
-// If there are bad copies, and the chain has a copy that the finding doesn't list, that copy has
-// yet to be compared. So the method then sets Recheck.
+//   - If there are none, the fault is resolved.
+//   - If they have all left the chain, and the active is trusted, the fault is resolved too. They
+//     are then listed in Obsolete, so that they aren't reused.
+//   - If there are any, and the chain has gained a copy that the finding doesn't list, Recheck is
+//     set so that the new copy gets compared.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
 		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
 	}
-	// A copy that is back in its chain is no longer obsolete. It can only have got back because it
-	// was the vbucket's last copy, or under an older manager that doesn't know of findings.
+	// Obsolete must not list a node that is in the chain. Such a node can only have rejoined because
+	// it had the vbucket's last copy, or because an older manager, which ignores findings, has put it
+	// back.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })
 	return f
 }
 
-// withReported returns the finding with one difference added. The difference is in the form that
-// [Bucket.Describe] returns, which is also the form in which release 0.9 stored it.
+// withReported returns the finding with a difference between two copies added. It takes the
+// difference in the format that the status uses (see [Bucket.Describe]), because release 0.9 stored
+// differences in that format.
 func (f Finding) withReported(d cluster.DifferingCopies) Finding {
 	f = f.clone()
 	f.Base, f.Kind = d.Nodes[0], d.Kind

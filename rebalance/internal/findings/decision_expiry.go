@@ -32,13 +32,12 @@ func (e *Evidence) ExpiresEarly(node string, at int64) {
 	e.expires[node] = earliest(e.expires[node], at)
 }
 
-// expiry returns the new value of [Copy].Expires for a node: the first time at which a document
-// expires in the node's copy although it lives longer in another. The node's copy must have taken
-// part in the comparison that e describes.
+// expiry computes the new [Copy].Expires for a node whose copy has just been compared. That is the
+// first time at which the copy will expire a document earlier than another copy does.
 //
-// The comparison usually replaces the previous value. But if it has left out one of the finding's
-// copies, that may be the very copy in which the documents live longer. The comparison then can't
-// show that the problem is gone, so the previous value still counts.
+// Normally the new comparison replaces the old value. But if it has skipped one of the known
+// copies, that may be the very copy with the later expiries. The comparison then can't show that
+// the problem is gone, so the earlier of the old and new times is used.
 func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	expires := e.expires[node]
 	if len(e.Differing) > 1 { // a replica may share the expiry in which the active differs from another
@@ -54,13 +53,13 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	return expires
 }
 
-// The method named at returns the finding with the fields Due and Reported updated for the given
-// time.
+// The method named "at" checks whether documents may have been lost by expiring too early. It
+// returns the finding with Due and Reported brought up to date, and true if a possible loss has to
+// be reported now.
 //
-// The result isLoss means that a possible loss has to be reported now: the time has come at which
-// an active expires a document that lives longer in another copy, and that hasn't been reported
-// yet. The active in question is either that of the given chain, or the copy that was active at the
-// previous call.
+// A loss is reported once, when the time comes at which an untrusted active expires a document that
+// lives longer in another copy. Both the current active and the active at the time of the previous
+// call are checked.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
 	before := f.Due
 	f.Due = 0

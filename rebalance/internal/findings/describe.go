@@ -21,9 +21,9 @@ func (f Finding) Keep(chain vbmap.Chain) string {
 	return cmp.Or(lists.Keep(chain.Members(), f.IsGood)...)
 }
 
-// substitute returns a node of the given chain whose copy could be kept in place of the given
-// node's copy. It prefers a copy that is beyond doubt: see [Finding.Keep]. Otherwise it takes a
-// readable copy that isn't known to differ from the given node's. It returns "" if there is
+// substitute suggests another copy in the chain to keep instead of the given node's, and returns
+// its node. It prefers a trusted copy: see [Finding.Keep]. Failing that, it picks a readable copy
+// that is assumed to have the same documents as the given node's. It returns "" if there is
 // neither.
 func (f Finding) substitute(node string, chain vbmap.Chain) string {
 	isAlike := func(other string) bool {
@@ -79,10 +79,9 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		keep := b[vb].Keep(doc.Map[vb])
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
-	// For the vbuckets in which no copy is known to be correct, the operator has to choose a node.
-	// The advice has one keep-copy command for all of them, and the node in that command must have
-	// a copy of each. So if these vbuckets aren't all on the same nodes, refer to the detailed
-	// advice instead.
+	// Where no copy is known to be correct, the operator has to choose one. We suggest a single
+	// keep-copy command for all such vbuckets, which only works if the chosen node has a copy of
+	// each. So if their chains have different nodes, point to the detailed advice instead.
 	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
 	undecided := byKeep[""]
 	for _, vb := range undecided {
@@ -107,8 +106,8 @@ func Promoted(vbs []uint16) string {
 		strings.Join(lists.Ranges(vbs), ", "))
 }
 
-// Cost says why documents may be lost if an operator keeps a node's copy and gives up the others.
-// It returns "" if the finding gives no reason to expect that.
+// Cost returns a warning for an operator who wants to keep one node's copy and discard the others.
+// The warning says why documents may be lost. It is "" if no loss is expected.
 func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	var costs []string
 	if f.IsUnreadable(node) {
@@ -126,13 +125,13 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	return strings.Join(costs, ", and ")
 }
 
-// Avoidable checks whether an operator's choice of copies would lose documents needlessly. The
-// operator wants to keep the given node's copies of the vbuckets in vbs. That choice is refused for
-// each vbucket in which the node's copy is unreadable although the chain has a better copy.
-// Avoidable returns the refused vbuckets, and an error that names the better copy of the first one.
+// Avoidable guards against a needless loss when an operator chooses to keep one node's copies of
+// some vbuckets. It refuses a vbucket if that node's copy is unreadable although the chain has a
+// better one. It returns the refused vbuckets, and an error that names the better copy for the
+// first of them.
 //
-// A replica doesn't count as a better copy if the given report says that it doesn't answer or lacks
-// changes. The operator couldn't choose to keep such a replica anyway.
+// Replicas that the report shows as unreachable or behind don't count as better, because the
+// operator isn't allowed to choose them.
 func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
 	outOfSync := map[uint16][]string{}
 	for _, d := range report.Differences {

@@ -79,8 +79,8 @@ func (r *Records) entry(bucket string) *entry {
 	return found.(*entry)
 }
 
-// Of returns a bucket's findings as they apply to the map in doc. Only the first successful call
-// for a bucket reads the store.
+// Of returns a bucket's findings, brought up to date with the bucket's current chains. The findings
+// are cached, so only the first successful call for a bucket reads the store.
 func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
 	if r == nil {
 		return nil, nil
@@ -177,11 +177,11 @@ func ignoreNotFound(err error) error {
 // this manager, but the next manager wouldn't know of them.
 var ErrNotStored = errors.New("the findings could not be stored")
 
-// Update calls edit to change a bucket's findings, reports any early expiries that have become due,
-// and stores the findings if they have changed.
+// Update edits a bucket's findings, and stores them if they have changed. It also reports a
+// possible loss if an active has by now begun to expire documents earlier than another copy would.
 //
-// If the write to the store fails, the error wraps [ErrNotStored]. The changed findings then apply
-// all the same, and the next call of Update tries to store them again.
+// If the write to the store fails, the error wraps [ErrNotStored]. The edit still takes effect in
+// memory, and the next call of Update tries to store it again.
 func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Bucket) error) error {
 	if r == nil {
 		return nil

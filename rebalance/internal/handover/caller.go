@@ -31,9 +31,10 @@ var errLocked = errors.New("the folder is locked")
 // briefly takes the lock itself, to test whether any caller holds it.
 const lockAttempts = 10
 
-// lock takes the shared lock on the folder, and returns the function that releases it. It returns
-// nil if the lock can't be taken. The request then lasts until its deadline, even if its caller
-// dies.
+// lock takes a shared lock on the folder, which shows the agent that the calling process is still
+// alive. It returns the function that releases the lock, or nil if the lock can't be taken. Without
+// the lock, the agent can't notice if the caller dies, so the caller's request then lasts until its
+// deadline.
 func (f Folder) lock(ctx context.Context) (unlock func()) {
 	dir, err := os.Open(string(f))
 	if err != nil {

@@ -56,8 +56,8 @@ type Answer struct {
 type delivery struct {
 	Answer
 	At time.Time `json:"at"`
-	// Removed means that the node has been removed from its cluster. It then has nothing to hand
-	// over, so this delivery counts as a successful answer to every request.
+	// Removed means that the node is no longer part of a cluster, and so has nothing to hand over.
+	// While it is set, every request to stop succeeds at once, whatever its ID.
 	Removed bool `json:"removed,omitempty"`
 }
 
@@ -113,8 +113,9 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	w.own.Deadline = time.Now()
 	unended := put(box, RequestFile, w.own)
 	if err == nil {
-		// The call has succeeded, so it doesn't matter if the new deadline couldn't be written. The
-		// leader's final answer ends the request too, and the node has already left its buckets.
+		// The handover has succeeded, so don't fail just because the request couldn't be marked as
+		// ended. The leader's final answer ends the request too, and the node has already left its
+		// buckets.
 		return nil
 	}
 	return errors.Join(err, unended)
@@ -210,10 +211,11 @@ func (c Call) wayOut(text string) string {
 	return ". " + text
 }
 
-// read checks the mailbox for a new answer, and records it in w. The argument id identifies the
-// request that is in the mailbox now. That is usually w's own request, but an overlapping call may
-// have replaced it. Overlapping calls share one handover, so read accepts an answer to w's request
-// as well as an answer to the replacement.
+// read checks the mailbox for a new answer, and records it.
+//
+// It takes the ID of the request that is in the mailbox now. That is usually this call's own
+// request, but a concurrent call may have overwritten it. Concurrent calls share one handover, so
+// an answer to either request is accepted.
 func (w *waiter) read(id string) {
 	next := get[delivery](w.box, AnswerFile)
 	isNew := (next.ID == id || next.ID == w.own.ID) && (next.Final || !next.At.Equal(w.last.At))

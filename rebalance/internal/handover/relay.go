@@ -28,10 +28,9 @@ func NewRelay(folder string) *Relay {
 	return &Relay{Mailbox: Folder(folder)}
 }
 
-// EngineConnected must be called when the agent has opened a new connection to its engine. A new
-// connection means that the engine has been restarted, so any stop that was requested and answered
-// before then is over. From now on, [Relay.Mark] only reports a request if its caller was still
-// waiting at this time, or made it later. r may be nil.
+// EngineConnected must be called whenever the agent has opened a new connection to its engine. That
+// means that the engine has restarted, so an earlier stop is over. From now on, [Relay.Mark] no
+// longer reports requests whose calls ended before this moment. It may be called on a nil Relay.
 func (r *Relay) EngineConnected() {
 	if r != nil {
 		r.connected.Store(time.Now().UnixNano())
@@ -42,10 +41,11 @@ func (r *Relay) EngineConnected() {
 // thread.
 const maxReaders = 16
 
-// Mark returns the request to stop the engine that the agent should report to the leader, or the
-// zero value if there is none. The engine only stops after [Call.Ask] has returned, so the request
-// is still reported after that: until the engine has restarted, but at most for [Expiry]. r may be
-// nil.
+// Mark returns the current request to stop the engine, for the agent to report to the leader. It
+// returns the zero value if there is none, or if r is nil.
+//
+// The engine only begins to stop after [Call.Ask] has returned. So Mark goes on returning the
+// request after that, until the engine has restarted or [Expiry] has passed.
 func (r *Relay) Mark() (none Stop) {
 	if r == nil {
 		return none
@@ -63,10 +63,11 @@ func (r *Relay) Mark() (none Stop) {
 	return asked.Stop
 }
 
-// pending returns the latest request, if any. If the request has got its final answer, pending
-// changes the returned deadline to the time of that answer, to show that the request has ended.
-// [Call.Ask] normally writes such a deadline into the request when it returns, but its process may
-// have been killed before then.
+// pending returns the latest request in the mailbox, if any.
+//
+// A request counts as ended once its deadline has passed, and [Call.Ask] normally moves the
+// deadline to the present when it returns. But its process may be killed before it can do that. So
+// if the request has had its final answer, pending returns the time of that answer as the deadline.
 func pending(box Mailbox) request {
 	asked := get[request](box, RequestFile)
 	if asked.ID == "" {

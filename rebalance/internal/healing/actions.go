@@ -18,7 +18,8 @@ import (
 // The functions in this file carry out an automatic failover. They run in a goroutine of their own,
 // so that the process can keep handling messages.
 
-// attempt is a failover to check and, if the mode is "on", to carry out.
+// attempt is one try at an automatic failover of some nodes. The failover is always checked, but it
+// is only carried out if the mode of automatic failover is [cluster.AutoFailoverOn].
 type attempt struct {
 	nodes []string
 	// basis is the snapshot that led to the attempt. The field seen describes how each node went
@@ -43,8 +44,9 @@ func (a *attempt) request(p plan) catalog.Failover {
 	}}
 }
 
-// try runs an attempt, and returns its plan, or why it was refused or failed. If the mode is
-// "watch", it only does a dry run.
+// try checks an automatic failover and carries it out. It returns the plan, and an error if the
+// failover was refused or has failed. If automatic failover is only set to watch, and not to act,
+// try stops after a dry run.
 func (s *Service) try(ctx context.Context, a *attempt) (plan, error) {
 	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.dryRunFirst {
 		refused, err := s.check(ctx, a, a.basis.plan(a.nodes, nil), true)
@@ -61,9 +63,10 @@ func (s *Service) try(ctx context.Context, a *attempt) (plan, error) {
 // checkTimeout bounds a check of the copies. Each of its queries has a shorter timeout.
 const checkTimeout = time.Minute
 
-// check queries the copies, and returns why the failover of some buckets in a plan would be unsafe
-// or incomplete, by bucket. It fails nothing over. If the argument forecast is set, the check is
-// only a dry run: see [failover.Failovers.CheckEach].
+// check queries the copies to find out which buckets of a plan can't be failed over safely and
+// completely. It returns the reason for each such bucket, and fails nothing over. The last argument
+// is true for a dry run. If it is false, the state of the copies is also recorded for the failover
+// that follows: see [failover.Failovers.CheckEach].
 func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) (map[string]error, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -74,8 +77,9 @@ func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) 
 	return refused, err
 }
 
-// withSeqnos adds the last known seqnos of one affected vbucket to a refusal that is
-// due to stale copies.
+// withSeqnos adds detail to the error for a failover that was refused because replicas are behind.
+// As an example, it appends the last known seqnos of the copies of one affected vbucket. Other
+// errors are returned unchanged.
 func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) error {
 	var unsafe *cluster.UnsafeFailover
 	if !errors.As(refusal, &unsafe) || cluster.RefusalOf(refusal) != cluster.RefusedStaleCopy {
@@ -123,7 +127,8 @@ func (s *Service) failOver(ctx context.Context, a *attempt) (p plan, err error) 
 	return p, err
 }
 
-// confirm takes a new snapshot, and checks an attempt against it.
+// confirm reads the cluster's state afresh, and returns an error if the failover is no longer
+// needed or allowed.
 func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	f, err := s.gatherFacts(ctx, time.Now(), nil)
 	if err != nil {
@@ -132,9 +137,11 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	return f, f.confirms(a)
 }
 
-// confirms checks an attempt against f, which is a later snapshot than a.basis. It returns why the
-// attempt is no longer needed or allowed, or nil. Some fields of a snapshot can only be filled in
-// by the healing process, so confirms first copies those fields from a.basis to f.
+// confirms returns an error if, according to these fresh facts, an automatic failover is no longer
+// needed or allowed.
+//
+// Only the healing actor can work out some of the facts, such as which disks are failing. So
+// confirms first copies those from the facts that originally led to the failover.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {

@@ -7,15 +7,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 )
 
-// dates translates the stored times of pending work to this manager's monotonic clock. Its keys are
-// the stored times in Unix nanoseconds.
+// dates converts timestamps from the store, such as the time of a failover, to this manager's
+// monotonic clock, so that delays can be measured from them. Its keys are the stored times in Unix
+// nanoseconds.
 //
-// Another manager may have stored a time, and its clock may have been ahead. Waiting for such a
-// time could take far too long. So no translated time is later than the moment when this manager
+// A timestamp may come from an earlier manager whose clock was ahead, and a delay that began in the
+// future could take far too long. So such a timestamp is converted to the moment when this manager
 // first read it.
 type dates map[int64]time.Time
 
-// next returns the dates for the pending work in h. It doesn't change d.
+// next returns a new table for the timestamps that are now in the stored state: those of the
+// pending rebuild, returns and stops. Timestamps that d already has keep their converted times. It
+// doesn't modify d.
 func (d dates) next(h *catalog.Healing, now time.Time) dates {
 	next := dates{}
 	add := func(stored time.Time) {
@@ -35,7 +38,8 @@ func (d dates) next(h *catalog.Healing, now time.Time) dates {
 
 func (d dates) of(stored time.Time) time.Time { return cmp.Or(d[stored.UnixNano()], stored) }
 
-// isRecent reports whether a stored time is set, and less than [restartTime] ago.
+// isRecent reports whether a timestamp from the store is less than [restartTime] old. It returns
+// false for the zero time.
 func (d dates) isRecent(stored, now time.Time) bool {
 	return !stored.IsZero() && now.Sub(d.of(stored)) < restartTime
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// priorities lists what can be done, most urgent first. Each entry offers the steps that are safe
-// now, and the first offered step that can start is chosen. A step that is in its backoff can't
-// start, so a step that keeps failing only holds up the steps that depend on it.
-// docs/architecture.md has this list as a table.
+// priorities lists the kinds of work that the manager can start, most urgent first. Each function
+// proposes the steps of its kind that are safe now, and the first proposed step that can start is
+// chosen. A step that is backing off after a failure is passed over, so it only holds up the steps
+// that depend on it. docs/architecture.md shows this list as a table.
 var priorities = []func(*decision){
 	(*decision).offerHandover,
 	forWanted((*decision).offerAddresses),
@@ -64,25 +64,26 @@ type decision struct {
 	releases []release
 	// awaitsStop means that a stop is under way, so no step may start except those of a handover.
 	awaitsStop bool
-	// stopsHealing means that the running automatic step has to be interrupted. That step may
-	// itself be part of a handover.
+	// stopsHealing means that the step that the manager is running on its own initiative has to be
+	// interrupted. That may be a return, a rebuild, a failback, or a step of a handover.
 	stopsHealing bool
 	// stopsRebalance means that any running rebalance has to be interrupted, even if an operator
 	// has started it.
 	stopsRebalance bool
-	// turns names the nodes that may go ahead with their stop now. Nodes stop one after another, so
-	// all other stopping nodes wait for the nodes in this list. A node is listed in two cases:
+	// turns names the nodes whose turn it is to stop. Nodes stop one after another, so all other
+	// stopping nodes wait for these. It is a node's turn in two cases:
 	//
-	//   - Its handover is about to take a step.
-	//   - It has asked for permission to stop, and its handover has begun earlier.
+	//   - The next step of its handover is about to start.
+	//   - It has asked for permission to stop, and its handover is already under way.
 	//
-	// The next snapshot also uses the list: see [facts.hasTurn].
+	// The next decision also looks at this list: see [facts.hasTurn].
 	turns []string
 	// queued has, by node, the reason why the node's stop is waiting. The reason is sent to the
 	// caller.
 	queued map[string]error
 
-	// result is the answer to [Service.Reconcile]. It is only set if the facts have a goal.
+	// result is the reply for the caller of [Service.Reconcile]. It is only set if the decision is
+	// made for such a call.
 	result cluster.Reconciliation
 	// isBalanced means that the data is already on the nodes that the caller of [Service.Reconcile]
 	// wants the cluster to have. It is false if the decision isn't made for such a call.
@@ -113,9 +114,9 @@ const (
 	removeStep    kind = "removal"
 )
 
-// isAutomatic reports whether the manager takes steps of this kind by itself, without a goal. Steps
-// of the other kinds are carried out like an operator's commands, with all the checks of those
-// commands, and never with an option that accepts a loss.
+// isAutomatic reports whether the manager starts steps of this kind on its own initiative. The
+// other kinds are only taken for a call of [Service.Reconcile]. They are carried out like an
+// operator's commands, with all the same checks, and never with an option that accepts data loss.
 func (k kind) isAutomatic() bool {
 	return k == returnStep || k == rebuildStep || k == failbackStep || k.isForStop()
 }
@@ -138,8 +139,9 @@ type step struct {
 	// skipsFailed means that the step leaves out the copies or buckets on which earlier attempts
 	// have failed. It therefore doesn't have to wait for their backoff.
 	skipsFailed bool
-	// hasAwaitedDisks is only used in a [leaveStep]. It means that a [persistStep] has already
-	// waited for the other nodes' disks, so this step needn't wait again.
+	// hasAwaitedDisks is only used for the failover at the end of a handover ([leaveStep]). It means
+	// that the other nodes have already been given time to write their changes to disk
+	// ([persistStep]), so the failover needn't wait for that again.
 	hasAwaitedDisks bool
 	// basis is the snapshot that led to the step.
 	basis *facts
@@ -152,8 +154,9 @@ func (s *step) String() string {
 	return fmt.Sprintf("the %s of %s", s.kind, strings.Join(s.nodes, ", "))
 }
 
-// offer makes s the decision's step, unless a more urgent step has been chosen or s has to wait. If
-// a step towards the goal isn't chosen, it is listed as waiting in d.result.
+// offer proposes a step, and reports whether it was chosen as the one to start now. It isn't chosen
+// if a more urgent step has been, or if it has to wait. If the step is for a call of
+// [Service.Reconcile] and isn't chosen, the reply to that call lists it as waiting.
 func (d *decision) offer(s *step) (isChosen bool) {
 	s.basis = d.facts
 	isReady := d.memory.running[s.kind] == nil && d.obstacle(s) == nil && !d.At.Before(d.memory.retryAt(s))
@@ -196,8 +199,8 @@ func (f *facts) forbids(s *step) error {
 	return f.Held
 }
 
-// stillAllows reports whether a step is still allowed by f, which is a later snapshot than the one
-// that led to the step. An operator may have intervened in between.
+// stillAllows checks a chosen step against fresh facts, and reports whether it may still go ahead.
+// An operator may have intervened since the step was chosen.
 func (f *facts) stillAllows(s *step) bool {
 	switch {
 	case f.forbids(s) != nil:

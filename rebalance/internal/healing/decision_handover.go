@@ -33,10 +33,12 @@ const (
 	windDownTime = 8 * time.Second
 )
 
-// turnOutcome says whether a node still counts as stopping once it has got its final answer. Nodes
-// stop one at a time, so while it does, the node has the turn, and other stops wait for it. The
-// store records that as a [catalog.CleanStop], which is called the stored stop, so giving the
-// answer also updates that record.
+// turnOutcome says whether a node keeps its turn to stop after the leader has given it a final
+// answer.
+//
+// Nodes stop one at a time. As long as a node keeps its turn, it counts as stopping, and other
+// nodes that want to stop have to wait. The store records the turn as a [catalog.CleanStop], called
+// the stored stop below, which is updated when the answer is given.
 type turnOutcome int
 
 const (
@@ -57,8 +59,10 @@ type release struct {
 	isRepeated bool
 }
 
-// record applies the answer to h. Depending on r.turn, it records that the node is stopping,
-// deletes that record, or leaves it alone. If the answer has a problem, it also adds an incident.
+// record updates the stored state to reflect the leader's final answer to a stopping node.
+// Depending on r.turn, the node is added to the list of stopping nodes, removed from it, or left as
+// it is. If the answer reports a problem for the first time, the problem is also recorded as an
+// incident.
 func (r release) record(h *catalog.Healing, at time.Time) {
 	switch r.turn {
 	case turnKept:
@@ -108,10 +112,10 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		mustAbort := d.handoverRefusal(n) != nil || !hasTime
 		d.awaitStep(mustAbort)
 	case stopPersisting:
-		// Interrupt the wait for the other nodes' disks if it can no longer lead to a favourable
-		// answer, for example because time is short. The step has a timeout of its own, but that
-		// may be too long: the step may have been begun for an earlier request with a later
-		// deadline.
+		// We are waiting for the other nodes to write their changes to disk, so that we can tell the
+		// caller that the machine can be spared. Give up if that answer is no longer possible, for
+		// example because time is short. The step's own timeout isn't enough: it may have been set for
+		// an earlier request with a later deadline.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
@@ -137,8 +141,8 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	}
 }
 
-// awaitStep holds back other steps while a step of a handover is running. If mustAbort is set, the
-// running step is interrupted too.
+// awaitStep is called while a step of a handover is running, and keeps unrelated steps from
+// starting. If mustAbort is set, it also interrupts the running step.
 func (d *decision) awaitStep(mustAbort bool) {
 	d.awaitsStop = true
 	if mustAbort {
@@ -146,9 +150,12 @@ func (d *decision) awaitStep(mustAbort bool) {
 	}
 }
 
-// mayBeSpared reports whether n's caller wants to know if the cluster can spare the machine, and
-// the answer can still be yes. For that, [decision.objection] must find nothing against the stop,
-// and there must be time left to wait until the other nodes have written their changes to disk.
+// mayBeSpared reports whether we may yet tell a stopping node that the cluster can do without its
+// machine. All of these must hold:
+//
+//   - The node's request to stop asks that question.
+//   - There is enough time left for the other nodes to write their changes to disk.
+//   - [decision.objection] finds no reason against the stop.
 func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
 	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
@@ -166,9 +173,11 @@ func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
 
 func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.Sub(f.At) }
 
-// awaitTurn handles a node that may stop whatever the leader answers, and whose actives aren't
-// being moved at the moment. It begins the node's handover if it can. Otherwise it lets the node
-// wait, or gives it its final answer if no handover is possible.
+// awaitTurn handles a stopping node whose actives aren't being moved at the moment. If the node's
+// handover can begin, it does. If it can't begin yet, the node waits. If no handover is possible,
+// the node gets the leader's final answer.
+//
+// It is only for stops that may go ahead without the leader's permission.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	refusal := d.handoverRefusal(n)
 	// If handovers are turned off, the node normally gets its answer at once. But if they were
@@ -209,13 +218,15 @@ func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	return nil
 }
 
-// offerLeave offers the step that follows once a node's actives have been moved. It is only for
-// nodes that may stop whatever the leader answers.
+// offerLeave proposes the next step for a stopping node whose actives have been moved away. It is
+// only for stops that may go ahead without the leader's permission.
 //
-// That step is normally the node's failover. But if the answer has to say whether the cluster can
-// spare the machine, the other nodes must first write their changes to disk, so the wait for that
-// comes first. If the node can't leave any bucket, it gets its final answer instead, with the
-// reason.
+// The next step is normally to fail the node over. There are two exceptions:
+//
+//   - If the node can't leave any bucket, it gets the leader's final answer instead, with the
+//     reason.
+//   - If the node has asked whether the cluster can spare its machine, and the answer may be yes,
+//     we first wait for the other nodes to write their changes to disk.
 func (d *decision) offerLeave(n node, progress *stopProgress) {
 	refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n))
 	switch {
@@ -228,9 +239,12 @@ func (d *decision) offerLeave(n node, progress *stopProgress) {
 	}
 }
 
-// offerInTurn offers a step of a node's handover, and makes all other stopping nodes wait for this
-// node. The step is only offered once all running automatic steps have ended. offerInTurn also
-// interrupts any running rebalance, which would fail anyway once the node is gone.
+// offerInTurn proposes a step of a node's handover, and gives that node the turn, so that all other
+// stopping nodes wait for it.
+//
+// It interrupts any running rebalance, which would fail anyway once the node is gone. It also
+// interrupts the steps that the manager is running on its own initiative, and only proposes the new
+// step once those have ended.
 func (d *decision) offerInTurn(s *step) {
 	d.turns = append(d.turns, s.nodes[0])
 	d.stopsRebalance = true
@@ -249,8 +263,9 @@ func (d *decision) decline(n node, why error) {
 	}
 }
 
-// makeWay clears the way for a stop: it keeps other steps from starting, and interrupts the
-// automatic steps that are running. It reports whether all automatic steps have ended.
+// makeWay gives a node's stop priority over other work. It keeps unrelated steps from starting, and
+// interrupts those that the manager is running on its own initiative. It returns true once none of
+// these is running.
 func (d *decision) makeWay() bool {
 	d.awaitsStop = true
 	d.stopsHealing = d.stopsHealing || d.isHealing()
@@ -262,9 +277,9 @@ func (d *decision) stopsRun() bool {
 	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
-// takesPart reports whether a stopping node may have anything to hand over. That is the case if the
-// node is an active member that a bucket depends on. It is also the case while the manager is
-// adding the node back after a failover, because the node is then about to get vbuckets.
+// takesPart reports whether a stopping node may have vbuckets to hand over. That is the case if
+// some bucket depends on the node, and the node isn't failed over. It is also the case if the node
+// is just being added back after a failover, because it is then about to get vbuckets.
 func (d *decision) takesPart(name string) bool {
 	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
 	return isActiveInABucket || d.memory.isRunning(returnStep, name)
@@ -279,12 +294,16 @@ func (d *decision) isHealing() bool {
 	return d.Run.Automatic() || slices.ContainsFunc(slices.Collect(maps.Keys(d.memory.running)), kind.isAutomatic)
 }
 
-// release gives a stopping node its final answer. If the node is still in some buckets, the answer
-// reports that as a problem, with the argument why as the reason: see [facts.whyStillInBuckets].
+// release gives a stopping node the leader's final answer. If the node hasn't left all its buckets,
+// the answer reports that as a problem, and gives the error as the reason: see
+// [facts.whyStillInBuckets].
 //
-// Afterwards the node normally still counts as stopping, so that it gets time to restart, and other
-// stops wait for it. That applies if it has handed over anything, has nothing to hand over, or is
-// being stopped by systemd.
+// In three cases the node still counts as stopping afterwards, which gives it time to restart and
+// makes other stops wait:
+//
+//   - It is no longer in any bucket.
+//   - It has handed over at least some vbuckets.
+//   - systemd is stopping its engine.
 func (d *decision) release(n node, why error) {
 	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
 	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
@@ -333,11 +352,11 @@ func (n node) hasRestarted() bool {
 	return isEngineRunning && reportsNoMark
 }
 
-// stopChanges finds out how the store's list of stopping nodes (f.Stops) has to change.
+// stopChanges compares the store's list of stopping nodes with the state of the cluster, and
+// returns the nodes to add to the list and those to remove.
 //
-// The result begun names the nodes to add. Their engines were shut down cleanly but aren't listed,
-// usually because nobody asked for a handover. The result over names the nodes to delete, because
-// they are back, or are no longer expected back.
+// A node is added if its engine was shut down cleanly without being listed, usually because nobody
+// asked for a handover. A node is removed once it is back, or is no longer expected back.
 func (f *facts) stopChanges() (begun, over []string) {
 	for _, s := range f.Stops {
 		n := f.member(s.Node)
