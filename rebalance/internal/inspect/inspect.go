@@ -62,9 +62,9 @@ type Parts struct {
 		Memory(node, bucket string) health.Memory
 		Unpersisted(node, bucket string) (age time.Duration, isKnown bool)
 	}
-	// Engines sends commands to the engines. This package only sends commands that change nothing.
+	// ClientCheck returns the result of the latest check that new clients can use the nodes.
 	ClientCheck func() clientcheck.Report
-	// Engines is only used for queries.
+	// Engines sends commands to the engines. This package only sends commands that change nothing.
 	Engines      enginecmd.Send
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
