@@ -36,9 +36,9 @@ type ttlEdit struct {
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
 	history maxttl.History
-	// share sends the bucket's manifest to nodes. It is normally [publish.Publisher.ShareManifest],
-	// which takes the bucket's lock. If the edit already holds that lock, share is the lock's own
-	// ShareManifest method, so that the edit doesn't wait for itself.
+	// share sends the bucket's collections manifest to the given nodes, which requires the lock on
+	// the bucket's collections. If the edit holds that lock, share uses it, so that the edit doesn't
+	// deadlock. Otherwise share is [publish.Publisher.ShareManifest], which takes the lock itself.
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 
@@ -138,9 +138,11 @@ func (e ttlEdit) confirmServers(ctx context.Context, wanted cluster.BucketSettin
 	return err
 }
 
-// recordRaise records that a maximum TTL has been raised. It logs a warning about that and returns
-// it, and stores the time of the increase, so that the status can repeat the warning. It does so
-// even if ctx has ended. Set unconfirmed if some servers may still have the old maximum TTL.
+// recordRaise logs and returns the warning that a maximum TTL has been raised. It also stores the
+// time of the raise, so that the status can repeat the warning later. It runs even if ctx has
+// ended.
+//
+// Pass true for unconfirmed if some servers may still have the old maximum TTL.
 func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning string, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.RecordLimit)
 	defer cancel()
@@ -158,8 +160,9 @@ func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning str
 	})
 }
 
-// checkLimits refuses new maximum TTLs if a vbucket copy that is built later would expire documents
-// too early under them. That also depends on the earlier edits: see [maxttl.History.Check].
+// checkLimits returns an error if the new maximum TTLs would make future vbucket copies expire
+// documents too early. [maxttl.History.Check] has the rules, which also take earlier edits into
+// account.
 func (e ttlEdit) checkLimits(next maxttl.Limits) error {
 	if err := e.history.Check(e.limits, next); err != nil {
 		return fmt.Errorf("%w: %w", cluster.ErrInvalidSetting, err)
@@ -167,8 +170,10 @@ func (e ttlEdit) checkLimits(next maxttl.Limits) error {
 	return nil
 }
 
-// check is like checkLimits, but also refuses limits that an existing copy might apply wrongly
-// until it has caught up with earlier edits.
+// check returns an error unless it is safe to change to the new maximum TTLs now.
+// [ttlEdit.checkLimits] covers the copies that will be built later, and check adds the existing
+// ones: a copy that hasn't received an earlier edit yet might apply the new values wrongly. Where
+// that can happen, check waits for the copies to catch up, and fails if they don't.
 func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 	if err := e.checkLimits(next); err != nil {
 		return err
@@ -193,7 +198,8 @@ func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 // so that a store that hangs doesn't delay the start of a rebalance for long.
 const expiryCheckTimeout = time.Second
 
-// checkExpiry refuses a rebalance that would let documents expire early without consent.
+// checkExpiry refuses a rebalance if the new copies that it builds would expire documents too
+// early. The operator can accept that risk by setting AllowExpiry in the request.
 func (c *Control) checkExpiry(ctx context.Context, request cluster.Request) error {
 	if request.AllowExpiry {
 		return nil

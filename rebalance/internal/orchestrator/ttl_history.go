@@ -19,11 +19,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file keeps each bucket's [maxttl.History] up to date. When a collection's maximum TTL is
-// modified, the history lists that modification as pending until all copies have it on disk. The
-// modification is then called confirmed. Some later edits are only safe after that. The
-// orchestrator confirms modifications in the background instead of leaving it to the next edit,
-// because a node may be down by then, and couldn't say what its copies have.
+// This file keeps each bucket's [maxttl.History] up to date. The history lists a change to a
+// collection's maximum TTL as "pending" at first, and as "confirmed" once every vbucket copy has it
+// on disk. Some edits are only safe after the earlier changes have been confirmed.
+//
+// The orchestrator confirms changes in the background. If it left that to the next edit, a node
+// might be down by then, and nobody could tell what its copies have on disk.
 
 type (
 	// ttlsModified makes the orchestrator call [orchestrator.confirmTTLs], because a collection's
@@ -33,13 +34,13 @@ type (
 	ttlsChecked  struct{ again bool }
 )
 
-// branchesTimeout is how long [ttlEdit.branches] waits for the servers. It is short, because the
-// edit can proceed without their answer.
+// branchesTimeout is how long [ttlEdit.branches] waits for the servers to report their failover log
+// UUIDs. It is short, because an edit of a maximum TTL can proceed without them.
 const branchesTimeout = 500 * time.Millisecond
 
-// confirmTTLs calls [Control.confirmTTLsOf] in the background for all buckets that have
-// collections. That records which modifications of maximum TTLs have reached the disks of all
-// copies. If it fails for a bucket, it is tried again at the janitor's next tick.
+// confirmTTLs finds out which changes to maximum TTLs all vbucket copies have on disk, and records
+// that. It does so in the background, by calling [Control.confirmTTLsOf] for each bucket that has
+// collections. A bucket for which that fails is tried again at the janitor's next tick.
 func (o *orchestrator) confirmTTLs(c *actors.Context) {
 	if o.confirmingTTLs {
 		return
@@ -112,8 +113,9 @@ func (e ttlEdit) branches(ctx context.Context) uint32 {
 	return sum.Sum32()
 }
 
-// awaitCopies waits until all copies have persisted the stored manifest, including the copies that
-// a running rebalance builds or will reuse.
+// awaitCopies sends the servers the collections manifest that is in the store, and waits until
+// every vbucket copy has it on disk. If a rebalance is running, that includes the copies in its
+// target map.
 func (e ttlEdit) awaitCopies(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ttlCheckTimeout)
 	defer cancel()
@@ -159,8 +161,9 @@ type persistenceGoal struct {
 	seqno uint64
 }
 
-// persistenceGoals returns a goal for each copy in the current map and in the fast-forward map. The
-// goal is the highest seqno that any of these copies of the vbucket has now.
+// persistenceGoals returns the seqno that each copy must persist in order to have all writes so far
+// on disk. That is the highest seqno that any copy of the same vbucket has now. It covers the
+// copies in both the current map and the fast-forward map.
 func persistenceGoals(doc store.BucketDoc, answers map[string]workercmd.Copies) (goals []persistenceGoal) {
 	for i, chain := range doc.Map {
 		vb := uint16(i)

@@ -45,8 +45,9 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 	facts.choose(plans)
 }
 
-// othersWithFiles returns the buckets, other than the given one, whose vbuckets may be copied as
-// files. Nodes may be downloading files for those buckets.
+// othersWithFiles returns the other buckets for which a node might be downloading data files. These
+// are the buckets whose settings allow, or may allow, new copies to be built from files rather than
+// over DCP.
 func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string, error) {
 	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {
@@ -55,11 +56,12 @@ func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string,
 	}), err
 }
 
-// fileSupport asks a node whether it can copy a bucket's files.
+// fileSupport asks a node whether it can send and download a bucket's data files, so that new
+// copies can be built from them.
 //
-// A node that is downloading files for any of the buckets in others counts as unable to download.
-// All buckets share the engine's threads, but a bucket worker only counts the downloads of its own
-// bucket, so it couldn't take the other downloads into account.
+// The node counts as unable to download while it is downloading for one of the other given buckets.
+// The downloads of all buckets share the engine's threads, but each bucket's worker only keeps
+// track of its own downloads.
 func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
 	support, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
 	if engineconn.WithoutBucket(err) {
@@ -115,9 +117,9 @@ func (f fileFacts) choose(plans []move.Plan) {
 	}
 }
 
-// obstacle returns why a new copy on the given node must be built over DCP rather than from files,
-// or "" if files can be used. The argument incoming is the total size of all files that the node
-// could receive.
+// obstacle returns the reason why a new copy on the given node can't be built from the active's
+// data file, and has to be streamed over DCP. It returns "" if the file can be used. The node's
+// free disk space is compared with incoming, the total size of all files that it might download.
 func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string {
 	active, sized := f.has[plan.From].Copies[plan.VB]
 	target, answered := f.has[node]
@@ -147,9 +149,9 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	case active.FileBytes > move.MaxFileBytes:
 		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
 	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items:
-		// A copy that is built from a file starts with its documents only on disk. For an active,
-		// reading this many of them back into memory would cost more than building the copy over
-		// DCP.
+		// A copy that is built from a file starts with nothing in memory. This one will serve clients,
+		// so the documents that are resident now would have to be read back from disk. With so many of
+		// them, it is cheaper to build the copy over DCP.
 		return "the copy will be active, and more than a quarter of the documents are in memory"
 	}
 	return ""

@@ -43,8 +43,8 @@ type rebuildWork struct {
 	bytes uint64
 }
 
-// leastCopyBytes is the minimum cost of a copy, in bytes. It accounts for the round trips that even
-// an empty copy needs.
+// leastCopyBytes is the smallest size that a vbucket is assumed to have when the work of a rebuild
+// is estimated. Even copying an empty vbucket takes several round trips.
 const leastCopyBytes = 256 << 10
 
 func bytesToCopy(size capacity.Size) uint64 {

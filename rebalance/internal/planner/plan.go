@@ -18,8 +18,9 @@ import (
 // Version is the only supported value of [cluster.Plan].Version.
 const Version = 1
 
-// digestOf identifies the state that a plan is based on. It ignores epochs, which the janitor also
-// writes into the document.
+// digestOf returns a hash of the bucket's map and of its numbers of vbuckets and replicas. A plan
+// includes this hash, to detect that the bucket has changed since. The document's epochs are left
+// out, because the janitor changes them too.
 func digestOf(doc store.BucketDoc) string {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%d vbuckets, %d replicas\n", doc.VBuckets, doc.Replicas)
@@ -93,9 +94,11 @@ func PlannedTarget(plan *cluster.Plan, doc store.BucketDoc) (vbmap.Map, error) {
 	return p.Target, checkSameMap(p, doc, NodeNames(plan))
 }
 
-// checkSameMap checks two things, and returns an error if either fails. The bucket must be
-// unchanged since the plan was made. And applying the plan to the bucket's map must give a map that
-// only uses the given nodes.
+// checkSameMap returns an error unless a plan can still be applied to the bucket. It checks that:
+//
+//   - The bucket and its map are the same as when the plan was made.
+//   - The plan's target map only uses the given nodes.
+//   - The plan's moves lead from the current map to the target map.
 func checkSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) error {
 	changed := func(format string, args ...any) error {
 		return &cluster.PlanChangedError{Bucket: p.Name, What: fmt.Sprintf(format, args...)}
@@ -121,7 +124,8 @@ func checkSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) er
 	return nil
 }
 
-// whatChanged finds a chain that differs from the map that the plan starts from.
+// whatChanged describes, for an error message, one way in which the bucket has changed since the
+// plan was made.
 func whatChanged(p *cluster.BucketPlan, doc store.BucketDoc, moves []vbmap.Change) string {
 	planned := map[int]cluster.PlannedMove{}
 	for _, move := range p.Moves {

@@ -36,14 +36,15 @@ type Planner struct {
 	Workers *nodes.Workers
 	Creator *nodes.Creator
 	Health  *health.Monitor
-	// Send queries the engines, and Settings has the configured sizes of their disks.
+	// Send sends commands to the engines. Settings is used to look up how much disk space the
+	// configuration allows each node.
 	Send     enginecmd.Send
 	Settings *atomic.Pointer[settings.Live]
 	Seed     uint64
 	Log      *slog.Logger
 
-	// The field checked has the nodes' answers to the last [Planner.CheckRebuildRoom], which
-	// [Planner.recentSurvey] reuses.
+	// checked caches what the nodes reported about their copies and free space during the last call
+	// of [Planner.CheckRebuildRoom], so that [Planner.recentSurvey] needn't ask them again.
 	checked atomic.Pointer[surveys]
 }
 
@@ -57,9 +58,9 @@ func (p *Planner) pastMaps(ctx context.Context, doc store.BucketDoc) []vbmap.Pas
 	return past
 }
 
-// HasReturning reports whether any of nodes once left the bucket, and so may have old copies of it.
-// If the bucket has no past maps, every node that isn't one of its servers is assumed to have left
-// it.
+// HasReturning reports whether one of the given nodes is a former server of the bucket, and so may
+// still have old vbucket copies. It goes by the target maps of earlier rebalances. If none are
+// stored, every node that isn't a server now counts as a former server.
 func (p *Planner) HasReturning(ctx context.Context, doc store.BucketDoc, nodes []string) bool {
 	joining := lists.Exclude(nodes, doc.Servers...)
 	if len(joining) == 0 {
@@ -69,7 +70,8 @@ func (p *Planner) HasReturning(ctx context.Context, doc store.BucketDoc, nodes [
 	return len(past) == 0 || slices.ContainsFunc(past, func(m vbmap.Past) bool { return len(lists.Intersect(joining, m.Map.Nodes())) > 0 })
 }
 
-// KeepMap remembers a map before the first move towards it.
+// KeepMap stores a rebalance's target map, so that the planner can reuse it for later rebalances.
+// Call it before the first move. A failure is only logged.
 func (p *Planner) KeepMap(ctx context.Context, doc store.BucketDoc, m vbmap.Map, nodes []cluster.Node) {
 	kept := vbmap.Past{Map: m, Nodes: Places(nodes)}
 	if err := p.Buckets.KeepBalanced(ctx, doc.Name, doc.UUID, kept); err != nil {
@@ -132,10 +134,10 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 	return plan, nil
 }
 
-// CheckFindings checks a planned change against the bucket's findings, which record copies that
-// differ or are unreadable. The change moves the bucket to the map in the argument target, and then
-// removes the nodes in the argument leaving. CheckFindings returns an error if that change could
-// replace a good copy with a bad one.
+// CheckFindings returns an error if a rebalance could replace a good copy of a vbucket with a bad
+// one. It goes by the bucket's findings, which record the copies that are known to differ or to be
+// unreadable. The caller passes the rebalance's target map, and the nodes that it removes from the
+// bucket.
 func (p *Planner) CheckFindings(ctx context.Context, doc store.BucketDoc, target vbmap.Map, leaving []string) error {
 	found, err := p.Buckets.Findings.Of(ctx, doc)
 	if err != nil {
@@ -153,7 +155,8 @@ func (p *Planner) CheckFindings(ctx context.Context, doc store.BucketDoc, target
 	return found.Refusal(doc, slices.Compact(vbs))
 }
 
-// draft is a plan without its moves, which is enough to tell whether the nodes have room.
+// draft is the first half of a rebalance plan. It has the buckets' target maps, but no list of
+// moves yet. That is enough to tell whether the nodes have enough memory and disk space.
 type draft struct {
 	kept    []cluster.Node
 	buckets []bucketDraft
@@ -337,9 +340,9 @@ func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 		}
-		// Leave a chain unchanged if its active stays the same, even if a leaving node has one of
-		// its replicas. Reordering the replicas would take a move, and that move would have to wait
-		// for the disks of the leaving nodes.
+		// If the vbucket keeps its active, leave its chain as it is, even if one of the nodes to be
+		// failed over has a replica. Putting that node at the end of the chain would take a vbucket
+		// move, which would have to wait for the disks of those nodes.
 		if old := doc.Map[vb]; chain.Active() == old.Active() {
 			target[vb] = old.Clone()
 		}

@@ -92,8 +92,9 @@ type filler struct {
 	members []cluster.Node
 	avoid   Avoid
 	groups  map[string]string
-	// copies counts the copies on each node. inShort counts, for each node, the slots that remain
-	// to be filled in the chains that the node already belongs to.
+	// copies is the number of vbucket copies on each node. inShort is, for each node, the number of
+	// empty slots in the chains that include the node. The node can't fill those slots, because it
+	// has a copy of those vbuckets already.
 	copies, inShort map[string]int
 }
 
@@ -138,9 +139,8 @@ func (f *filler) best(candidates []cluster.Node, chain vbmap.Chain) cluster.Node
 	})
 }
 
-// reconsider chooses the node for a slot that [Fill] has already filled once more, now that the
-// other slots are filled too. The slot is chain[place]. It only goes to another node if that node
-// is now a better choice.
+// reconsider checks whether the node that [Fill] has put in chain[place] is still the best choice,
+// now that all other slots are filled. If another node is strictly better, that node gets the slot.
 func (f *filler) reconsider(vb int, chain vbmap.Chain, place int) {
 	chosen := chain[place]
 	f.copies[chosen]--

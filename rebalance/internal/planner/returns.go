@@ -15,9 +15,10 @@ func LacksReplicas(doc store.BucketDoc) bool {
 	return slices.ContainsFunc(doc.Map, func(chain vbmap.Chain) bool { return len(chain.Members()) < len(chain) })
 }
 
-// ShareOfRebuild estimates what share of the data that a rebuild would have to copy is still on the
-// given node. The estimate is based on document counts, and ranges from 0 to 1. The node must have
-// loaded the buckets.
+// ShareOfRebuild estimates how much work it would save to reuse a node's old copies, instead of
+// rebuilding the missing replicas from scratch. The result is the fraction of the data to be
+// rebuilt that the node still has, from 0 to 1. It is based on document counts, so the node must
+// have loaded the buckets.
 func (p *Planner) ShareOfRebuild(ctx context.Context, docs []store.BucketDoc, node string) float64 {
 	var present, missing float64
 	for _, doc := range docs {

@@ -23,8 +23,9 @@ func shortage(rooms []cluster.NodeRoom) error {
 	return &cluster.NoRoomError{Short: short}
 }
 
-// Evictions estimates how many documents a cache loses on the way to its target map. It returns 0
-// for other buckets, and leaves out nodes that don't answer.
+// Evictions estimates how many documents a rebalance to the bucket's target map will evict for lack
+// of memory. Only cache buckets, which delete what they evict, lose documents that way, so the
+// result is 0 for all others. Nodes that don't answer are not counted.
 func (p *Planner) Evictions(ctx context.Context, doc store.BucketDoc) (documents uint64) {
 	if config, err := p.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.AutoDelete {
 		return 0
@@ -61,8 +62,9 @@ func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map
 	return answers
 }
 
-// futureDisk measures the file system on which a node would create a bucket. It is zero if the node
-// has no agent that measures its disks.
+// futureDisk returns the size and free space of the file system on which a node would store a
+// bucket that it doesn't have yet. It returns the zero value if those can't be measured, for
+// example because the node has no agent that reports on its disks.
 func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Disk {
 	if p.Health.Node(node).Machine.Disk.Size == 0 {
 		return health.Disk{}
@@ -78,10 +80,11 @@ func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Di
 	return health.Disk{Free: &space.Free, Size: space.Size, Device: space.Device}
 }
 
-// freeDisk returns how much disk space a node has left for a bucket, or nil if that is unknown.
-// There are two sources: the free space that has been measured, and what remains of the disk size
-// in the configuration. If both are known, the lower one counts. The last parameter is the disk
-// usage that the node has just reported for the bucket.
+// freeDisk returns how much disk space a node has left for a bucket, or nil if that is unknown. The
+// caller passes the disk figures that the node has just reported for that bucket.
+//
+// The result is the lower of two values, either of which may be unknown: the measured free space,
+// and the unused part of the disk size that is configured for the node.
 func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
 	nodeHealth, free := p.Health.Node(node), bucket.Free
 	if free == nil && nodeHealth.DiskFreeKnown { // fall back to the figure for another bucket

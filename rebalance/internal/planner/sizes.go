@@ -33,8 +33,9 @@ func (p *Planner) recentSurvey(ctx context.Context, bucket string, nodes []strin
 	return p.survey(ctx, bucket, nodes)
 }
 
-// SetSizes records the vbucket's size in the plan of each move that could run together with others,
-// in a [move.Set]. A vbucket whose size can't be determined is moved on its own.
+// SetSizes fills in the vbucket sizes in the given move plans. The sizes decide which moves are
+// small enough to run together as a [move.Set], so only the source nodes of moves that could join a
+// set are asked. A vbucket of unknown size is moved on its own.
 func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan, limits move.Limits) {
 	var sources []string
 	for _, plan := range plans {

@@ -22,14 +22,14 @@ type Machine struct {
 	paused, stopping bool
 	// buckets is the number of buckets, 0 until it is known.
 	buckets int
-	// number is the position of the current bucket, starting at 1. The field before holds the
-	// totals of the earlier buckets.
+	// number is the position of the current bucket in the rebalance, starting at 1. The progress of
+	// that bucket is in bucketProgress, and the totals of the earlier buckets are in m.before.
 	number int
 	bucketProgress
 	before progressTotals
 	// carried is the traffic of all moves so far, in bytes.
 	carried uint64
-	// Throttle is the limit that slows the moves down.
+	// Throttle is the rebalance's current speed limit.
 	Throttle cluster.Throttle
 	// highest is the highest fraction shown so far: the fraction never goes down.
 	highest float64
@@ -187,8 +187,9 @@ func (m *Machine) Copied(vb uint16, e move.Copied) {
 	}
 }
 
-// Seqnos records the lowest seqno among the new copies of each vbucket. A higher seqno counts as
-// progress. A lower one means that the copy was restarted.
+// Seqnos records how far the new copies have got. For each vbucket, it is given the seqnos of the
+// new copy that is furthest behind. If they have risen since the last call, the move has made
+// progress. They can also fall, if a copy has had to start over.
 func (m *Machine) Seqnos(found map[uint16]workercmd.Seqnos, now time.Time) {
 	for vb, seqnos := range found {
 		p := m.inFlight[vb]
@@ -222,7 +223,7 @@ func (m *Machine) Finishing(now time.Time) {
 	m.stage, m.advanced = cluster.StageFinishing, now
 }
 
-// Carry records the traffic of the moves so far.
+// Carry records the total number of bytes that the moves have transferred so far.
 func (m *Machine) Carry(bytes uint64) { m.carried = max(m.carried, bytes) }
 
 // Tick must be called regularly. It reports whether the rebalance has just got stuck, or is no
@@ -363,13 +364,11 @@ func (m *Machine) estimate(now time.Time) (rate cluster.Rate, remaining time.Dur
 	return rate, remaining, known
 }
 
-// throttledEstimate estimates the bucket's remaining time if a throttle limits the bytes per
-// second. It extrapolates the bytes that are left from the average size of the moves so far, and
-// divides them by the throttle's limit. known is false without such a limit, or if too little has
-// moved.
+// throttledEstimate estimates how long the bucket's remaining moves take at the throttle's limit of
+// bytes per second. It assumes that they transfer as many bytes on average as the moves so far. It
+// returns false if there is no such limit, or if too little has moved to form an average.
 //
-// It doesn't use the measured rate of the moves so far, because that rate may have been far above
-// the limit.
+// The measured speed isn't used, because it may have been far above the limit.
 func (m *Machine) throttledEstimate() (remaining time.Duration, known bool) {
 	work := float64(m.before.done) + m.workDone()
 	if m.Throttle.BytesPerSecond == 0 || m.carried == 0 || work < 1 {

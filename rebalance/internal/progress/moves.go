@@ -32,8 +32,8 @@ type moveProgress struct {
 type copyProgress struct {
 	node  string
 	items itemCount
-	// The field least is the lowest number of missing documents that the producer has reported. The
-	// field heard means that the producer has reported a number at all.
+	// least is the smallest backlog, in documents, that the DCP producer has reported for this copy.
+	// It is only valid if heard is true, which it is from the producer's first report on.
 	least uint64
 	heard bool
 	// by, fileBytes and noFiles are as in [cluster.CopyReport].
@@ -113,8 +113,9 @@ func (p *moveProgress) copy(node string) *copyProgress {
 	return &p.copies[i]
 }
 
-// setTotal records how many documents a copy lacked when the bucket was planned. If the producer
-// has reported more, the higher number counts.
+// setTotal sets the total number of documents that the node's new copy has to receive, as counted
+// when the moves were planned. If the DCP producer has already reported a larger backlog, the total
+// stays at that number.
 func (p *moveProgress) setTotal(node string, items uint64) {
 	c := p.copy(node)
 	if c == nil {
@@ -130,9 +131,9 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 	}
 }
 
-// setMissing records how many documents the producer still has to send to node, and reports whether
-// that number is lower than ever before. Client writes can raise the number of missing documents,
-// but that never lowers the count of documents that are done.
+// setMissing records how many documents the DCP producer still has to send to the node's new copy.
+// It reports whether this backlog has reached a new low, which counts as progress. Client writes
+// can make the backlog grow, but the number of documents shown as done never goes down.
 func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	c := p.copy(node)
 	if c == nil || p.isBackfilled() {

@@ -25,8 +25,8 @@ const (
 type progressSample struct {
 	at            time.Time
 	planned, done int
-	// work is the number of moves that are over, plus the completed fractions of those in progress.
-	// worked is when work last grew.
+	// The field work measures progress in moves: an ended move counts as 1, and a half-finished one
+	// as 0.5. The field worked is when that number last grew.
 	work   float64
 	worked time.Time
 	items  itemCount
@@ -34,12 +34,12 @@ type progressSample struct {
 	carried uint64
 }
 
-// rateSamples has samples of the last minutes, oldest first. They show how fast a
-// bucket's moves are.
+// rateSamples is a series of snapshots of a bucket's progress over the last few minutes, oldest
+// first. It is used to compute the speed of the moves.
 type rateSamples []progressSample
 
-// add adds a sample, unless the last one is recent. It drops old samples that are no longer needed
-// to cover rateWindow and rateMoves.
+// add appends a sample, unless the previous one is less than sampleInterval old. It drops the
+// oldest samples as long as the rest still span both a time of rateWindow and rateMoves moves.
 func (rs *rateSamples) add(latest progressSample) {
 	s := *rs
 	if len(s) > 0 && latest.at.Sub(s[len(s)-1].at) < sampleInterval {
@@ -72,9 +72,8 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// Compute the pace only from the time up to the last progress. The idle time since then has
-	// been spent on a step that is still running. It doesn't show how long that step takes, only
-	// that it takes at least that long.
+	// Leave the time since the last progress out of the average time per move. That idle time belongs
+	// to a step that hasn't ended yet, so it is only a lower bound on the step's duration.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

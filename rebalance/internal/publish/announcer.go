@@ -32,10 +32,10 @@ const AnnounceInterval = 30 * time.Second
 type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
-	// announceSoon asks the announcer to check one bucket now, without waiting for the periodic
-	// check. The announcer repeats the check until it succeeds, which takes two things: the guard
-	// must allow the bucket to be used, and the given node must have the bucket's current manifest.
-	// It gives up after AnnounceInterval, when a periodic check takes over.
+	// announceSoon asks the announcer to update one bucket's collections and capabilities now,
+	// instead of at the next periodic check. The announcer keeps trying until the [Guard] allows the
+	// bucket to be used, and the given node has the current collections manifest. After
+	// AnnounceInterval it gives up, and leaves the bucket to the periodic check.
 	announceSoon struct {
 		bucket, node string
 		waited       time.Duration
@@ -46,13 +46,13 @@ type (
 	listChanged struct{}
 )
 
-// refusedInterval is how long the announcer waits before it repeats the check of a bucket, if the
-// check after a node's return was refused or incomplete.
+// refusedInterval is the delay between the announcer's attempts to update a bucket's collections
+// and capabilities after a node has come back.
 //
-// The interval is short because of the case in which all of the bucket's engines have restarted.
-// The guard then refuses the check until the janitor has compared the copies with the store. The
-// check should follow soon after that, because any collections that the store doesn't know are
-// missing until the check has recovered them.
+// It is short for the sake of a bucket whose engines have all restarted. The [Guard] then blocks
+// the update until the janitor has compared the vbucket copies with the store. The update should
+// follow promptly, because it recovers any collections that the store doesn't know of, and clients
+// can't use those until then.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
@@ -110,9 +110,9 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	}
 }
 
-// announceOne brings one bucket's collections up to date on its servers, and updates the
-// capabilities and the manager's address that are published with its map. It does nothing and
-// returns false if the guard refuses the bucket.
+// announceOne performs the announcer's check of one bucket. It sends the servers the current
+// collections manifest, and refreshes the capabilities and the manager's address in the bucket's
+// map. If the [Guard] says that the bucket must not be used, it does nothing and returns false.
 func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed bool) {
 	if p.Guard.Bucket(ctx, bucket) != nil {
 		return false // the janitor logs why
@@ -166,9 +166,10 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 	return nil
 }
 
-// Clients asks the servers of a bucket for their capabilities, and returns the information that is
-// published to clients with the map. The third parameter is the list of capabilities that was
-// published before. Servers that don't answer are assumed to still have those.
+// Clients returns the information for clients that is published with a bucket's map: the manager's
+// addresses, and the capabilities that all servers support. It asks the servers for their
+// capabilities. The caller passes the list that was last published, which stands in for any server
+// that doesn't answer.
 func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers []string) store.ClientInfo {
 	answers, failed := engineconn.Each(servers, func(node string) ([]string, error) {
 		agreed, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadFeatures{Want: capabilityFeatures()})
@@ -180,13 +181,16 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 	return store.ClientInfo{Capabilities: commonCapabilities(earlier, servers, answers), Management: p.Management, External: p.External}
 }
 
-// sendToOtherMembers sends a bucket's map to the active members that don't serve the bucket,
-// because clients may connect to any node first. Very old engines refuse such a map. If bucket is
-// [NodeList], it sends the list of nodes to the members that serve no bucket.
+// sendToOtherMembers updates the cluster members that don't serve a bucket, because a client may
+// contact any node first.
 //
-// Failed-over members get the list of nodes too, because an outdated list may send clients to a
-// node that refuses them. They don't get maps. An outdated map on such a member does no harm,
-// because clients get the newer map from the nodes with the data.
+// Given a bucket, it sends the bucket's map to the active members that aren't its servers. Very old
+// engines refuse such a map. Failed-over members are skipped: an outdated map does no harm there,
+// because clients get a newer one from the nodes with the data.
+//
+// Given [NodeList], it sends the list of nodes to the members that serve no bucket at all. That
+// includes failed-over members, because an outdated list could send clients to a node that refuses
+// them.
 func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
@@ -212,10 +216,11 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	}
 }
 
-// sendToGuest updates a guest: a member that does not serve the bucket. The call must not overlap
-// with a regular delivery of the map, which starts as soon as the node becomes a server of the
-// bucket. A node accepts even a map that is older than its own, so this call could otherwise
-// overwrite a newer map.
+// sendToGuest sends a bucket's map to a cluster member that doesn't serve the bucket.
+//
+// The node may become a server at any moment, and then gets its maps from the publisher's process.
+// Nodes accept any map, so this call could overwrite a newer one. To prevent that, it holds the
+// lock on the node's configuration throughout.
 func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	done, err := p.Locks.Take(ctx, at.bucket, at.node)
 	if err != nil {
@@ -245,7 +250,8 @@ func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	return err
 }
 
-// sameContent reports whether two configurations differ only in revision and identity.
+// sameContent reports whether two JSON configurations are equal, apart from their revisions and the
+// fields that identify the cluster and the engine, or mark a standalone node.
 func sameContent(a, b []byte) bool {
 	var x, y map[string]any
 	if json.Unmarshal(a, &x) != nil || json.Unmarshal(b, &y) != nil {

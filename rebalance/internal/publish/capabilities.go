@@ -9,12 +9,15 @@ import (
 // Clients use exactly the capabilities that a bucket's map lists. So a map must list only those
 // that all servers of the bucket support.
 
-// capabilities are the names that clients know, with the features that a node must
-// support for each.
+// capabilities lists the bucket capabilities that can be advertised to clients. Each comes with the
+// HELLO features that a node must support for it.
 //
-// Range scans have no feature of their own, but were introduced together with lookups on replicas.
-// querySystemCollection and mobileSystemCollection are omitted because they promise system
-// collections that we don't create. couchapi is omitted because there are no views.
+// There is no feature for range scans, so rangeScan goes by the feature for subdocument reads from
+// replicas, which was introduced at the same time.
+//
+// Some of Couchbase Server's capabilities are never advertised. querySystemCollection and
+// mobileSystemCollection promise system collections that we don't create, and couchapi promises
+// views.
 var capabilities = []struct {
 	name  string
 	needs []mcbp.Feature
@@ -33,8 +36,9 @@ var capabilities = []struct {
 	{"xattr", bodyFromXattr},
 	{"xdcrCheckpointing", bodyFromXattr},
 	{"subdoc.DocumentMacroSupport", []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureDocumentMacros}},
-	// Clients only run transactions if this capability is listed. It also requires the features in
-	// bodyFromXattr, because without those, transactions would report success but change nothing.
+	// Clients only run transactions if this capability is listed. So it is only listed if the node
+	// also supports what transactions need, the features in bodyFromXattr. Without those, a
+	// transaction would report success but change nothing.
 	{"tombstonedUserXAttrs", append([]mcbp.Feature{mcbp.FeatureCreateAsDeleted}, bodyFromXattr...)},
 	{"rangeScan", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
 	{"subdoc.ReplicaRead", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
@@ -42,9 +46,9 @@ var capabilities = []struct {
 	{"subdoc.AccessDeleted", []mcbp.Feature{mcbp.FeatureAccessDeleted}},
 }
 
-// bodyFromXattr are the features for replacing a document's body with an extended attribute.
-// Several other capabilities are tied to them too, because in practice every engine that supports
-// subdocument operations has these features.
+// bodyFromXattr lists the features that a node needs to replace a document's body with the value of
+// an extended attribute. Several unrelated capabilities use this list as their test too, because in
+// practice every engine that supports subdocument operations has these features.
 var bodyFromXattr = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureReplaceBody}
 
 // defaultCapabilities are advertised until the nodes have reported their features.
@@ -70,12 +74,11 @@ func capabilitiesOf(agreed []mcbp.Feature) (names []string) {
 	return names
 }
 
-// commonCapabilities returns the capabilities that all servers of a bucket support, given the
-// servers' answers.
+// commonCapabilities returns the capabilities that all servers of a bucket support, given the list
+// that each server has reported.
 //
-// Its first parameter is the result of the previous call. Servers that haven't answered are assumed
-// to still have those capabilities. If there is no previous result and some server hasn't answered,
-// commonCapabilities returns nil.
+// A server that hasn't answered is assumed to support the capabilities that were published earlier.
+// If there are none to fall back on, the result is nil.
 func commonCapabilities(earlier []string, servers []string, answers map[string][]string) []string {
 	var common []string
 	if len(answers) < len(servers) {

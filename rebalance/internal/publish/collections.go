@@ -47,12 +47,12 @@ func (p *Publisher) LockCollections(ctx context.Context, bucket string) (Collect
 	return CollectionsLock{p, bucket, unlock}, err
 }
 
-// Change is [collections.Change] for the bucket's servers.
+// Change applies an edit to the bucket's collections, in the store and on the servers. See
+// [collections.Change] for the results.
 //
-// The guard refuses any change of the collections while the store may be outdated. But applications
-// often try to create their collections at each start, and expect the error that those collections
-// already exist. So if a request would fail anyway, Change returns that request's usual error
-// instead of the guard's refusal.
+// While the store may be outdated, the publisher's [Guard] forbids all changes. Even then, an edit
+// that would fail anyway gets its usual error. That matters to the many applications that try to
+// create their collections at every start, and expect to be told that they already exist.
 func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
 	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
@@ -71,9 +71,12 @@ func (l CollectionsLock) ShareManifest(ctx context.Context, bucket string, nodes
 	return collections.Settle(ctx, &manifests{Publisher: l.publisher, bucket: bucket, choose: choose, readTimeout: l.publisher.Limit})
 }
 
-// ShareManifest is [collections.Settle] for some nodes, which need not be servers yet. Clients look
-// up collection IDs on any node, and a node only serves the collections in its manifest, so a new
-// node needs the manifest before its first stream.
+// ShareManifest brings the bucket's collections manifest up to date in the store and on the given
+// nodes, using [collections.Settle].
+//
+// The nodes needn't be servers of the bucket yet. A new node must get the manifest before its first
+// DCP stream, because clients may look up collection IDs on any node, and a node only serves the
+// collections in its manifest.
 func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
 	lock, err := p.LockCollections(ctx, bucket)
 	if err != nil {
@@ -83,10 +86,10 @@ func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []st
 	return lock.ShareManifest(ctx, bucket, nodes)
 }
 
-// SettleSoon calls [collections.Settle], which brings a bucket's manifest up to date in the store
-// and on the servers. It is for a caller that can't wait long, so it fails if it doesn't get the
-// lock on the bucket's collections soon. The change that is holding the lock brings the manifest up
-// to date in that case.
+// SettleSoon brings a bucket's collections manifest up to date in the store and on the servers,
+// using [collections.Settle]. It is for callers that can't wait long: if the lock on the bucket's
+// collections isn't free within a few seconds, it fails. Whoever holds the lock then updates the
+// manifest as part of their own change.
 func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	p.conflicts.Delete(bucket)
 	waiting, cancel := context.WithTimeout(ctx, clientReadTimeout)
@@ -99,8 +102,9 @@ func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	return collections.Settle(ctx, p.forClient(bucket))
 }
 
-// NewConflict returns the conflict that has been stored since [Publisher.SettleSoon] was called,
-// or nil. It doesn't block.
+// NewConflict returns the conflict between the servers' collections that has been recorded for a
+// bucket since the last call of [Publisher.SettleSoon] began, or nil if there is none. It doesn't
+// block.
 func (p *Publisher) NewConflict(bucket string) *collections.Conflict {
 	found, _ := p.conflicts.Load(bucket)
 	conflict, _ := found.(*collections.Conflict)
@@ -112,12 +116,13 @@ func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Ma
 	return collections.Current(ctx, readOnly{p.forClient(bucket)})
 }
 
-// readOnly is a [collections.Bucket] that is only used for reading. Unlike [manifests], it can be
-// read even while the guard refuses the bucket because the store may be outdated.
+// readOnly is a [collections.Bucket] for callers that only read the manifest. It wraps [manifests],
+// but keeps working while the [Guard] blocks the bucket because the store may be outdated.
 type readOnly struct{ *manifests }
 
-// Load returns an empty record if the store is known to be outdated, because the stored record may
-// then belong to an earlier bucket with the same name.
+// Load reads the bucket's collections and servers from the store. If the store is known to be
+// outdated, the collections are replaced by an empty record, because they may belong to an earlier
+// bucket of the same name.
 func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []string, err error) {
 	r, servers, err = m.load(ctx)
 	if err == nil && errors.As(m.Guard.Bucket(ctx, m.bucket), new(*cluster.StoreOlderError)) {
@@ -139,17 +144,17 @@ type manifests struct {
 	*Publisher
 
 	bucket string
-	// choose returns the nodes to read and write.
+	// choose returns the nodes whose manifests are read and updated.
 	choose      func(store.BucketDoc) []string
 	readTimeout time.Duration
 	skipsGone   bool
-	// doc is from the last Load or Save.
+	// doc is the bucket's document in the store, as of the last call of Load or Save.
 	doc store.BucketDoc
 }
 
-// checkNotHeld returns an error if the guard refuses the bucket, which means that the stored
-// manifest may be outdated. The guard would block the writes to the nodes anyway. This check keeps
-// a change from being saved in the store first, when it then couldn't be sent to the nodes.
+// checkNotHeld returns an error if the [Guard] has blocked the bucket, in which case the stored
+// manifest may be outdated. Without this check, a change would be saved in the store, and only then
+// be stopped by the guard on its way to the nodes.
 func (m *manifests) checkNotHeld(ctx context.Context) error {
 	hold := m.Guard.Bucket(ctx, m.bucket)
 	if hold == nil || errors.Is(hold, store.ErrNotFound) || ctx.Err() != nil {
@@ -304,9 +309,9 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear checks whether a node's manifest may be replaced with an unrelated one. It refuses
-// if the node isn't a server of the bucket yet, but has an active copy. That copy would drop its
-// collections when the manifest is replaced.
+// checkMayClear returns an error if it is unsafe to overwrite a foreign collections manifest on a
+// node. That is the case if the node isn't a server of the bucket yet, but has an active vbucket
+// copy: the copy would drop its collections along with the old manifest.
 func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	if slices.Contains(m.doc.Servers, node) {
 		return nil
@@ -321,9 +326,9 @@ func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	return err
 }
 
-// setManifest sends the manifest m to a node. The uid of the manifest that the node is expected to
-// have now is passed in the parameter has. The errors are those that [collections.Bucket] specifies
-// for its method Write.
+// setManifest sends a collections manifest to a node. The caller also passes the uid of the
+// manifest that it expects the node to have, so that a concurrent update can be detected. It
+// returns the same errors as the Write method of [collections.Bucket].
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, has uint64, m collections.Manifest) error {
 	set := enginecmd.SetManifest{Manifest: kv.Manifest{UID: m.UID, Text: m.Text()}}
 	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, set)

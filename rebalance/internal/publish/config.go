@@ -46,9 +46,9 @@ type bucketMap struct {
 type Settings struct {
 	Kind         cluster.BucketKind
 	TombstoneAge cluster.Lifetime
-	// TombstoneEdit is when TombstoneAge was last changed. Backups use it to notice such a change.
-	// They can't go by the current age alone, because under a lower, earlier age, tombstones may
-	// have been purged sooner.
+	// TombstoneEdit is when TombstoneAge was last changed. An incremental backup needs to know
+	// whether tombstones may have been purged since the previous backup. The current TombstoneAge
+	// isn't enough to tell, because it may have been lower in between.
 	TombstoneEdit time.Time
 	// MinDurability is the durability level that the bucket gives every write. It is published for
 	// package route, which needs to know whether even a write without a durability level may have
@@ -113,15 +113,18 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
-	// Stored is the highest revision among the buckets' documents in the store from which the list
-	// was built. It keeps a list from an outdated store from replacing a newer list. The field
-	// Revision can't serve that purpose: it also grows when the list changes without a write to the
-	// store, so it may be higher.
+	// Stored says how recent the store was when this list was built from it. It is the highest
+	// revision of any bucket's document. A list never replaces one with a higher value, which
+	// protects against a manager with an outdated store.
+	//
+	// Comparing Revision wouldn't work, because Revision also grows when the list changes without a
+	// write to the store.
 	Stored int64 `json:"storeRev,omitempty"`
-	// Partial means that the listed nodes may refuse some buckets for now, even to a user whose
-	// roles allow those buckets.
+	// Partial means that the listed nodes may not serve all buckets at the moment. So if a node
+	// refuses a bucket, that doesn't prove that the user lacks access to it.
 	Partial bool `json:"partial,omitempty"`
-	// Standalone lists the buckets that the node served standalone when it started.
+	// Standalone lists the buckets that the node began to serve by itself, without a manager, when it
+	// started.
 	Standalone []string `json:"alone,omitempty"`
 }
 
@@ -205,14 +208,15 @@ func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) 
 	return list, nil
 }
 
-// listNodes returns an entry for each node. If the manager serves clients, an entry for the manager
-// follows. The manager has no data, so it appears in none of the configuration's other lists.
+// listNodes returns the nodesExt entries of a configuration: one for each node, followed by one for
+// the manager if it serves clients. The manager has no data, so it appears in none of the
+// configuration's other lists.
 //
-// If the manager serves clients, it answers management requests on behalf of all nodes. But each
-// node still needs a management port of its own, because the Java SDK identifies nodes by host and
-// management port, and rejects a list in which a node has none. So the node's data port is also
-// listed as a management port, under the name that this cluster's clients don't connect to:
-// "mgmtSSL" if they use plain connections, and "mgmt" if they use TLS.
+// Such a manager handles all management requests, so clients shouldn't send them to the nodes. Yet
+// every node needs a management port, because the Java SDK identifies nodes by host and management
+// port, and rejects a list in which a node has none. So each node's data port doubles as a dummy
+// management port. It is listed under the name that clients won't use: "mgmtSSL" in a cluster
+// without TLS, and "mgmt" in one with TLS.
 func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
 	data := "kv"
 	answering := "mgmt"
@@ -264,7 +268,8 @@ func encodeNodeList(revision int64, nodes []Node, tls bool, m manager) ([]byte, 
 	return json.Marshal(nodeListJSON{Revision: revision, Epoch: firstGeneration, NodesExt: list})
 }
 
-// indices replaces node names by their index, -1 for none. Every chain gets replicas + 1 entries.
+// indices converts a vbucket map to the form that clients read. Each node name becomes an index
+// into m.Servers, and an empty slot becomes -1. Every row has m.Replicas+1 entries.
 func (m bucketMap) indices(chains vbmap.Map) ([][]int, error) {
 	if chains == nil {
 		return nil, nil
@@ -386,7 +391,7 @@ type config struct {
 
 	// The other fields are only set for the list of nodes.
 
-	// byBucket maps each bucket to the servers that it had when the list of nodes was built.
+	// byBucket has the servers of each bucket, as of the time when this list of nodes was built.
 	byBucket map[string][]string
 	// unlisted are the servers that are left out of the list of nodes, because they serve fewer
 	// buckets than others do. The list is still sent to them, but no caller waits for that, since

@@ -11,15 +11,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// FirstManifest returns the initial manifest of a new bucket, or nil if the bucket needs none.
+// FirstManifest gives a new bucket an initial collections manifest if it needs one, and returns
+// that manifest. Otherwise it returns nil.
 //
-// It needs one if an engine still has the manifest of an earlier bucket on disk, as engines up to
-// version 7.6 may. FirstManifest then replaces the old manifest: it sends all nodes a default
-// manifest with a higher uid, and returns that manifest.
+// Engines up to version 7.6 may still have the manifest of an earlier bucket on disk. To replace
+// it, FirstManifest sends all nodes a default manifest with a higher uid.
 //
-// The last parameter lists the nodes that have found existing data in the bucket's files. If there
-// are any, the bucket keeps the collections of that data, so FirstManifest sends nothing and
-// returns nil.
+// The exception is a bucket that has found existing data on disk, and so has to keep the
+// collections of that data. The last parameter lists the nodes with such data. If there are any,
+// FirstManifest sends nothing and returns nil.
 func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes, used []string) ([]byte, error) {
 	found, unread := engineconn.Each(nodes, func(node string) (collections.Manifest, error) {
 		m, _, err := p.readManifest(ctx, bucket, node, enginecmd.ReadManifest{})
@@ -55,11 +55,11 @@ func newest(found map[string]collections.Manifest, nodes []string) collections.M
 	return m
 }
 
-// checkKeepsCollections makes sure that a new bucket keeps the collections of the data that it has
-// found on disk. It is given each node's manifest, and the nodes that have data.
+// checkKeepsCollections returns an error if a new bucket would lose the collections of the data
+// that it has found on disk. It is given every node's manifest, and the nodes that have data.
 //
-// It fails if a node without data has a different manifest than the nodes with data, with the same
-// or a higher uid. That manifest would later replace the one on the nodes with data.
+// The danger is a leftover manifest on a node without data. If that manifest is different, and its
+// uid is at least as high, it would later overwrite the manifest on the nodes with data.
 func checkKeepsCollections(found map[string]collections.Manifest, used []string) error {
 	kept := newest(found, used)
 	for _, node := range slices.Sorted(maps.Keys(found)) {

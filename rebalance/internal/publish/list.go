@@ -56,23 +56,24 @@ func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List,
 	return list, nil
 }
 
-// provisionalRevision marks a list that was only sent to carry an identity. Engines accept no lower
-// revision, and the publisher's lists have higher ones.
+// provisionalRevision is the revision of the list of nodes that [List.Introduce] sends to an engine
+// that has none, only to store the engine's [Identity] with it. It is the lowest revision that
+// engines accept, and all regular lists have higher ones.
 const provisionalRevision = 1
 
-// IsPublished reports whether the engine has been sent a real list of nodes, rather than just the
-// provisional list that carries its identity. If so, the engine has been in use.
+// IsPublished reports whether the engine has received a regular list of nodes, which shows that it
+// has been in use. The placeholder list that [List.Introduce] sends doesn't count.
 func (l *List) IsPublished() bool {
 	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
 }
 
-// Introduce makes the engine part of a cluster, by storing the given identity on it. An engine that
-// already has an engine UUID keeps that UUID. Otherwise it gets the one in the identity, and
-// Introduce returns true.
+// Introduce marks the engine as part of a cluster, by storing the given [Identity] on it. An engine
+// that already has its own UUID keeps it. Introduce reports whether the engine had none, and so was
+// given the UUID from the identity.
 //
-// An identity can only be stored as part of a list of nodes, and an empty list crashes some SDKs.
-// So if the engine has no list yet, Introduce calls the given function to get the cluster's current
-// list, and sends that.
+// Engines can only store an identity as part of their list of nodes, and an empty list crashes some
+// SDKs. So if the engine has no regular list yet, Introduce gets the cluster's list from the given
+// function, and sends that along.
 func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil
@@ -111,8 +112,9 @@ func (l *List) set(ctx context.Context, content any) error {
 	return enginecmd.Exec(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
 }
 
-// replace sends the engine a new list of nodes, which keeps the identity in l. It sends nothing if
-// the engine's current list was built from a newer store than the new list was.
+// replace overwrites the engine's list of nodes, which l describes, with a new list. The cluster
+// and engine identity in l is carried over. If the engine's list was built from a more recent state
+// of the store than the new one, replace does nothing.
 func (l *List) replace(ctx context.Context, generation int64, ready config) error {
 	list := List{Identity: l.Identity, node: l.node, send: l.send}
 	if err := json.Unmarshal(ready.config, &list.nodeListJSON); err != nil {
@@ -130,9 +132,8 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		// The engine already has these nodes in its list, so there is nothing to send. This case
-		// doesn't apply if l has no identity. The caller may have just cleared the identity in l,
-		// and the list then has to be sent to clear it on the engine too.
+		// The list is unchanged, so don't send it. The exception is an empty engine UUID: the caller
+		// may have just cleared the identity in l, and only sending the list clears it on the engine.
 		case l.Engine != "":
 			return nil
 		}

@@ -23,8 +23,7 @@ type listing struct {
 	mu sync.Mutex
 	// admits says whether a bucket on a node admits clients. It has no entry if that is unknown.
 	admits map[target]bool
-	// last is the newest list of nodes in its encoded form. The field nodes has the nodes in that
-	// list.
+	// These fields hold the newest list of nodes twice: as a slice, and encoded for sending.
 	nodes []Node
 	last  config
 }
@@ -41,7 +40,8 @@ func (p *Publisher) SetAdmission(ctx context.Context, bucket, node string, admit
 	}
 }
 
-// ForgetAdmission records that a bucket on a node is no longer watched.
+// ForgetAdmission discards what [Publisher.SetAdmission] has recorded about whether a node lets
+// clients use a bucket. It is called when the manager stops monitoring the bucket on that node.
 func (p *Publisher) ForgetAdmission(bucket, node string) {
 	p.listing.mu.Lock()
 	defer p.listing.mu.Unlock()
@@ -55,7 +55,8 @@ func (p *Publisher) IsAdmitted(bucket, node string) bool {
 	return p.listing.admits[target{bucket, node}]
 }
 
-// readList returns the current list of nodes. Its revision is 0 if there are no buckets.
+// readList builds the current list of nodes from the buckets in the store. If there are no buckets,
+// the list has all members, and the revision 0.
 func (p *Publisher) readList(ctx context.Context) (config, error) {
 	done, err := p.Locks.Take(ctx, NodeList, "") // or an older reading could get a newer revision
 	if err != nil {
@@ -74,9 +75,9 @@ func (p *Publisher) readList(ctx context.Context) (config, error) {
 	return p.listing.update(docs, members, p.TLS)
 }
 
-// update returns the list for these buckets. The revision only grows if the content changes. If the
-// revision grew with every change of a bucket's map, the list would be sent again for every move of
-// a vbucket.
+// update rebuilds the list of nodes from the given buckets, and returns it. The list only gets a
+// new revision if its content has changed. Otherwise every vbucket move would cause the same list
+// to be sent again.
 func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next config, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,8 +124,9 @@ func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next
 	return next, err
 }
 
-// isOpen reports whether clients can select a bucket on one of its servers. While that is unknown,
-// a listed node stays in the list, and an unlisted node stays out.
+// isOpen reports whether a server lets clients select a bucket. If that is unknown, it returns
+// whether the server is in the current list of nodes, so that the list doesn't change for lack of
+// information.
 func (l *listing) isOpen(at target) bool {
 	if admits, known := l.admits[at]; known {
 		return admits

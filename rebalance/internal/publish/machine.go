@@ -10,22 +10,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// machine decides which configuration is sent to which node, and when, and when waiting callers are
-// answered. It has no goroutine, clock or logger.
+// machine holds the publisher's logic. It decides when each node is sent which configuration, and
+// when waiting callers are answered. It has no goroutine, clock or logger.
 //
-// Nodes accept even a configuration that is older than their own, so only one attempt runs at a
-// time per node. A cancelled attempt may still reach the node after the next attempt, and overwrite
-// the newer configuration. So the newer configuration is sent once more later.
+// A node accepts any configuration, even one that is older than its own. So the machine never has
+// two requests for the same configuration in flight to one node. But a request that was cancelled
+// may still arrive late, and overwrite a newer version. To repair that, the machine sends the
+// newest version once more after a delay.
 type machine struct {
-	// minBatchDelay is the minimum interval between two maps of a bucket.
+	// minBatchDelay is the shortest time between publishing one map of a bucket and the next.
 	minBatchDelay time.Duration
 	buckets       map[string]*publication
-	// timers is the ID of the last timer.
+	// timers counts the timers that have been started, to give each a unique ID.
 	timers  int
 	effects []effect
 }
 
-// publication is the state of one bucket.
+// publication tracks the publishing of one bucket's map, or of the list of nodes.
 type publication struct {
 	// These flags track the reading of the map from the store:
 	//
@@ -38,11 +39,12 @@ type publication struct {
 	batching bool
 	// deferred means that a timer will publish changes that are not urgent.
 	deferred bool
-	// newest is the configuration that was read last.
+	// newest is the result of the last successful read from the store.
 	newest     config
 	deliveries map[string]*delivery
-	// thisRead are the callers that wait for the current read. Those in nextRead must wait for the
-	// next one, because the current one may have started before their change.
+	// These are the callers that are waiting for the map to be read from the store. Those in thisRead
+	// are served by the read in progress. Those in nextRead arrived after it had begun, so it may
+	// miss their change, and they need another read.
 	nextRead, thisRead []*pendingAnswer
 	waiters            []*waiter
 }
@@ -55,20 +57,24 @@ type delivery struct {
 	latest  config
 	sent    int64
 	sending bool
-	// mayArriveLate means that a cancelled request, possibly from an earlier publisher, may still
-	// reach the node, and overwrite a newer configuration there.
+	// mayArriveLate means that a cancelled request may still be on its way to the node, where it
+	// would overwrite a newer configuration. The request may even be from an earlier publisher.
 	//
-	// repeat means that the latest configuration must be sent once more. Either such a late request
-	// may have overwritten it, or the node has lost it.
+	// The flag repeat makes the machine send the latest configuration again, although the node has
+	// received it before. It is set if a late request may have overwritten that configuration, or if
+	// the node has lost it.
 	mayArriveLate, repeat bool
-	// retryTimer and repeatTimer are the valid timers, 0 if there is none.
+	// These are the IDs of the pending timers, or 0. retryTimer ends the pause after a failed
+	// attempt. repeatTimer resends the configuration in case a cancelled request has overwritten it.
+	// A timer with any other ID is stale.
 	retryTimer, repeatTimer int
-	// leaving means that the node is no longer a server. It is still sent the configuration in
-	// latest, but no newer one.
+	// leaving means that the node is no longer a server of the bucket. The delivery ends once the
+	// node has received the configuration in the field latest.
 	leaving bool
 }
 
-// waiter waits until every server has a revision, or has failed to get it.
+// waiter is a caller that waits until a configuration with a certain revision has been sent to all
+// servers. A server to which sending has failed counts as done.
 type waiter struct {
 	answer   *pendingAnswer
 	revision int64
@@ -76,9 +82,9 @@ type waiter struct {
 	failed   engineconn.Failed
 }
 
-// pendingAnswer is the answer to a caller of [machine.awaitPublished], which waits for two
-// configurations: a bucket's map and the list of nodes. The field open counts those that are still
-// being published, and the answer is sent when it reaches 0.
+// pendingAnswer is the reply that a caller of [machine.awaitPublished] has yet to get. That caller
+// waits for both a bucket's map and the list of nodes. The field open starts at 2, and drops by one
+// as each of them is published. The reply is sent at 0.
 type pendingAnswer struct {
 	id, open int
 	err      error
@@ -102,8 +108,8 @@ type effect interface{ isEffect() }
 type (
 	// readMap reads the configuration. The result is reported to machine.mapRead.
 	readMap struct{ Bucket string }
-	// arm schedules a message to the process after a delay: a rereadDue, batchDue, deferredDue or
-	// deliveryDue.
+	// arm starts a timer that sends the message Due to the process. That message is a rereadDue,
+	// batchDue, deferredDue or deliveryDue.
 	arm struct {
 		After time.Duration
 		Due   any
@@ -158,10 +164,11 @@ func (m *machine) handleMapChange(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleAdmissionChanged updates the list of nodes after a node has begun or ceased to admit
-// clients. It does nothing until some caller has asked for the list to be published. Before that
-// first request, the store may be an outdated copy, and a list that was built from it could name
-// the wrong nodes.
+// handleAdmissionChanged updates the list of nodes when a node starts or stops letting clients use
+// a bucket.
+//
+// It does nothing until the first explicit request to publish the list. Before then, the store may
+// still be an outdated copy, and a list built from it could name the wrong nodes.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
@@ -182,9 +189,9 @@ func (m *machine) handleReplicaAdded(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleDeferredDue handles the timer that [machine.handleReplicaAdded] has started. It publishes
-// the map with the new replicas, unless another change has caused that map to be published
-// meanwhile.
+// handleDeferredDue publishes a map whose only change is new replicas, at the end of the delay that
+// [machine.handleReplicaAdded] has started. It does nothing if those replicas have already been
+// published along with another change.
 func (m *machine) handleDeferredDue(bucket string) []effect {
 	if m.publication(bucket).deferred {
 		m.read(bucket)
@@ -261,13 +268,13 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 }
 
 const (
-	// delayPerByte is added to the delay before the next map for each byte that is encoded or sent
-	// to a node. It is about ten times the CPU time per byte, so publishing uses at most a tenth of
-	// a core.
+	// delayPerByte makes the pause between two maps of a bucket grow with their cost. The pause is
+	// this long for every byte that was encoded or sent to a node. That is about ten times the CPU
+	// time that a byte takes, so publishing uses at most a tenth of a core.
 	delayPerByte = 20 * time.Nanosecond
-	// minBatchDelay is the shortest delay between two maps of a bucket. It applies to small maps,
-	// for which delayPerByte would underestimate the cost: most of that is the fixed cost of a
-	// request to an agent.
+	// minBatchDelay is the shortest pause between two maps of a bucket. For a small map, delayPerByte
+	// alone would give too short a pause, because the fixed cost of a request to an agent outweighs
+	// the cost of the bytes.
 	minBatchDelay = 10 * time.Millisecond
 	// maxBatchDelay limits how long clients of a very large bucket may have an outdated map.
 	maxBatchDelay = time.Second
@@ -379,8 +386,9 @@ func (m *machine) handleConfigLost(bucket, node string) []effect {
 	return m.takeEffects()
 }
 
-// advance takes the next step for a node: it starts an attempt or ends the delivery. It does
-// nothing during an attempt, or if the node is up to date.
+// advance starts to send the latest configuration to a node, if the node needs it and no request is
+// in flight. If the node is leaving the bucket and has its last configuration, advance stops
+// tracking it.
 func (m *machine) advance(pub *publication, at target, l *delivery) {
 	behind := l.sent < l.latest.revision
 	switch {
@@ -450,9 +458,9 @@ func (m *machine) deliveryDue(at target, timer int) []effect {
 	return m.takeEffects()
 }
 
-// noteResult passes the result of sending a revision to a node on to the callers that are waiting
-// for that node. A failure ends their wait for the node with an error. A success only ends it if
-// the revision is at least the one that they are waiting for.
+// noteResult tells the waiting callers how an attempt to send a configuration to a node has ended.
+// After a failure, they stop waiting for that node, and will get its error. After a success, they
+// stop waiting for it if the revision that was sent is at least the one that they need.
 func (m *machine) noteResult(pub *publication, node string, revision int64, err error) {
 	for _, w := range pub.waiters {
 		at := slices.Index(w.left, node)

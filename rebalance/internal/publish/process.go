@@ -22,9 +22,10 @@ func (p *Publisher) Children() []supervisor.ChildSpec {
 	}
 }
 
-// process sends the maps of all buckets to their nodes, as its [machine] decides. Changes that
-// arrive while a map is being sent are published together. The list of nodes is handled like the
-// map of a bucket without a name.
+// process is the actor that sends all buckets' maps to their nodes. It does the I/O, and its
+// [machine] makes the decisions. If a map changes several times while it is being sent, those
+// changes go out together in the next map. The list of nodes is treated as the map of a bucket with
+// an empty name.
 type process struct {
 	actors.Base
 	publisher *Publisher

@@ -53,8 +53,9 @@ type Options struct {
 	Log                  *slog.Logger
 }
 
-// Guard refuses nodes and buckets if they belong to another cluster or have a newer map
-// than the store.
+// Guard keeps the publisher from overwriting configurations that it shouldn't. It blocks a node or
+// a bucket that belongs to another cluster, or whose published map is newer than the one in the
+// store.
 type Guard interface {
 	// Node returns an error if a node must not be used, as far as is known.
 	Node(node string) error
@@ -73,7 +74,8 @@ type Publisher struct {
 	listing listing
 	// collectionsLocks has the [CollectionsLock] of each bucket.
 	collectionsLocks enginecmd.KeyedLock
-	// conflicts has the answers of [Publisher.NewConflict], by bucket.
+	// conflicts maps a bucket's name to the *[collections.Conflict] that was last saved for it, if
+	// any. [Publisher.NewConflict] reads it.
 	conflicts sync.Map
 }
 
@@ -142,8 +144,8 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// deliver sends a node one configuration: either the map of a bucket, or the list of nodes. The
-// list is sent with the identity that the node's engine already has. deliver sends nothing to a
+// deliver sends a node either a bucket's map or the list of nodes. The engine's [Identity] is
+// stored in that list, so deliver copies it from the old list to the new one. It sends nothing to a
 // node that belongs to another cluster, and never replaces a newer configuration.
 func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())

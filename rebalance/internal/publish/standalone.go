@@ -18,7 +18,9 @@ type StandaloneNode struct {
 	// Port is for data, Management for HTTP. TLS means that both use TLS.
 	Port, Management int
 	TLS              bool
-	// Features are the features that the node supports.
+	// Revision is the revision to put in the node's configurations. It must increase with every start
+	// of the node. However high it gets, clients still prefer a manager's configuration, because the
+	// node's own ones have epoch 0.
 	Features []mcbp.Feature
 	// Revision is the revision of the node's configurations. It must be higher each time the node
 	// starts. The configurations have the epoch 0, so whatever the revision, clients treat any
@@ -30,8 +32,8 @@ type StandaloneNode struct {
 // so that any of its addresses works.
 const thisHost = "$HOST"
 
-// services returns the node's entry in the list of nodes. The entry has no hostname, which clients
-// take to mean the node that sent the list.
+// services returns the node's entry in the list of nodes. It leaves out the hostname, so clients
+// use the host that they got the list from.
 func (n StandaloneNode) services() []configNodeExt {
 	if n.TLS {
 		return []configNodeExt{{Services: map[string]int{"kvSSL": n.Port, "mgmtSSL": n.Management}}}

@@ -11,12 +11,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 )
 
-// abortMachine decides whether a node's failure or restart aborts a rebalance, and with which
-// cause. [crashVerdict] makes the same decision for a crashed replication. A rebalance that is
-// already being stopped isn't aborted, because the stop has a timeout anyway.
+// abortMachine decides whether a rebalance has to be aborted when a node fails or restarts, and
+// which error to report. ([crashVerdict] does the same when a replication crashes.) It doesn't
+// abort a rebalance that is already stopping, because stopping has its own timeout.
 type abortMachine struct {
-	// skips means that the rebalance goes on with the next bucket if it has to refuse one: see
-	// [isRefusal].
+	// skips means that if a bucket has to be left alone to protect its data, the rebalance goes on
+	// with the next bucket instead of ending. [isRefusal] recognises such errors.
 	skips bool
 	// bucket is the bucket that is being prepared, moved or finished. moving means that its
 	// vbuckets are being moved.
@@ -26,8 +26,9 @@ type abortMachine struct {
 	stopping bool
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
 	blaming bool
-	// restarted names a node that has restarted since the last preparation began. restarts counts
-	// the consecutive preparations of this bucket during which a node restarted.
+	// If a node restarts while a bucket is being prepared for its moves, the preparation is repeated.
+	// The field restarted names such a node, and is cleared when the next preparation begins.
+	// restarts counts how many preparations of this bucket in a row were disturbed that way.
 	restarted string
 	restarts  int
 	// refused is the error that the rebalance ends with if it has skipped buckets. It names the
@@ -59,16 +60,16 @@ const preparations = 3
 // nextBucket is called before a bucket is first prepared.
 func (m *abortMachine) nextBucket(name string) { m.bucket, m.restarts = name, 0 }
 
-// beginPreparation is called for each preparation. It reports whether a node has restarted since
-// the previous preparation began. If so, the janitor has to repair all buckets, and not just the
-// current one.
+// beginPreparation is called whenever the rebalancer starts to prepare a bucket for its moves. It
+// reports whether a node has restarted since the previous call. In that case the janitor has to
+// repair all buckets, and not just the current one.
 func (m *abortMachine) beginPreparation() (afterRestart bool) {
 	afterRestart, m.restarted = m.restarted != "", ""
 	return afterRestart
 }
 
-// handlePrepared handles the result of a preparation. If the rebalance carries on, the
-// moves may begin.
+// handlePrepared decides what to do after a bucket has been prepared for its moves, successfully or
+// not. The zero verdict means that the moves may begin.
 func (m *abortMachine) handlePrepared(err error) verdict {
 	switch {
 	case m.restarted != "" && !m.stopping:
@@ -87,7 +88,8 @@ func (m *abortMachine) handlePrepared(err error) verdict {
 	return verdict{}
 }
 
-// skip goes on with the next bucket, but makes the rebalance fail in the end.
+// skip returns the verdict to skip the current bucket. It saves the reason, with which the
+// rebalance will fail once it has done the other buckets.
 func (m *abortMachine) skip(refusal error) verdict {
 	if failure := (&cluster.RebalanceError{Bucket: m.bucket, Err: refusal}); m.refused == nil {
 		m.refused = failure
@@ -97,9 +99,10 @@ func (m *abortMachine) skip(refusal error) verdict {
 	return verdict{skipBucket, refusal}
 }
 
-// isRefusal reports whether an error only means that one bucket is left alone, to protect its data
-// until an operator has decided. The rebalance can then go on with the other buckets. The failure
-// of a node or of the store is no refusal, because it would affect those buckets too.
+// isRefusal reports whether an error means that a bucket must be left alone, to protect its data
+// until an operator decides what to do. Such an error only concerns that bucket, so the rebalance
+// can go on with the others. The failure of a node or of the store doesn't qualify, because it
+// would affect them too.
 func isRefusal(err error) bool {
 	switch e := err.(type) { //nolint:errorlint // a refusal may be wrapped together with a failure
 	case *cluster.LostVBuckets, *cluster.DivergedCopies, *cluster.NoActive, *cluster.StoreOlderError,
@@ -111,9 +114,9 @@ func isRefusal(err error) bool {
 	return errors.Is(err, cluster.ErrCopiesInDoubt)
 }
 
-// handleNodeRestarted handles the restart of a node. If vbuckets are being moved, it aborts the
-// moves, because the restarted node may not serve clients until the janitor has compared its copies
-// with their replicas. If no move has begun yet, the bucket's preparation is simply repeated.
+// handleNodeRestarted decides what to do when a node has restarted. Moves in progress are aborted,
+// because the node must not serve clients until the janitor has compared its copies with their
+// replicas. If the moves haven't begun, it is enough to prepare the bucket again.
 func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	switch cause := (&cluster.NodeRestartedError{Node: node}); {
 	case m.blaming:
@@ -125,9 +128,10 @@ func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	return verdict{}
 }
 
-// handleNodeFailed handles a change in the health of a node that the rebalance needs. It is given
-// the node's current state, which is fine, possibly returning or lost, and the cause of the node's
-// failure. If overdue is true, the node has already had enough time to return.
+// handleNodeFailed decides what to do when the health of a node that the rebalance needs has
+// changed. If the node may just be restarting, the rebalance waits for it, unless overdue says that
+// this wait is already over. Otherwise an unhealthy node aborts the rebalance, with the given
+// error.
 func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdue bool) verdict {
 	switch {
 	case current == nodes.Fine, m.stopping, m.blaming:
@@ -140,7 +144,8 @@ func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdu
 	return verdict{abortWork, why}
 }
 
-// outcome returns the outcome and the error of a rebalance that has ended with err.
+// outcome translates the error that ended a rebalance, or nil, into the outcome and the error for
+// its report.
 func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 	switch {
 	case err == nil && m.refused != nil:
@@ -153,15 +158,14 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 	return cluster.Failed, &cluster.RebalanceError{Bucket: m.bucket, Err: err}
 }
 
-// crashVerdict decides whether the crash of a replication aborts the moves of the given bucket. The
-// replication may belong to any bucket, but only a crash in the given one matters. servers lists
-// that bucket's nodes.
+// crashVerdict decides whether a crashed replication aborts the moves of a bucket. It does if the
+// replication belongs to that bucket, and its consumer is one of the bucket's servers.
 //
-// A crash on a node that is no longer a server of the bucket does no harm. Such a crash is reported
-// late, when a failed-over node comes back and its agent can be reached again.
+// A crash on a former server is harmless, and old news: it is reported when a failed-over node
+// comes back and its agent can be reached again.
 //
-// Only crashes during the moves are considered. Before and after the moves, the crashed connection
-// is simply restarted.
+// crashVerdict is only called during the moves. At other times, a crashed replication is simply
+// restarted.
 func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
 	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
 		return verdict{}

@@ -22,16 +22,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// bucketWork is the work of a rebalance on one bucket, before and after its moves. It runs outside
-// the rebalancer's mailbox, and stops waiting when its context ends.
+// bucketWork holds the state for preparing one bucket for its moves, and for finishing it
+// afterwards. Its methods may block, so the rebalancer calls them in a background goroutine. They
+// return early if their context ends.
 type bucketWork struct {
 	*Parts
 	order Order
-	// name is the bucket's name, and run the ID of the rebalance.
+	// name is the bucket's name. The field run is the ID of the rebalance.
 	name, run string
-	// stage is the index of this work's entry among the buckets in the rebalance's report. It only
-	// matters for a [KeepCopy], which processes the same bucket several times, and adds an entry
-	// for each stage.
+	// stage is the number of the current stage of a [KeepCopy], starting at 0. Such a rebalance goes
+	// through the same bucket once for each stage. For other kinds, it is just the bucket's position
+	// in the report, and doesn't matter.
 	stage int
 	// repairAll makes the janitor check all buckets first, because a restarted node admits no
 	// clients until the janitor has checked it.
@@ -47,9 +48,9 @@ type bucketWork struct {
 	keepsActives bool
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
-	// early is set if [bucketWork.narrowReservation] has chosen the target map before the janitor's
-	// repair. early.target is that target, and early.from is the map that the bucket had at the
-	// time. The target is only used if the bucket still has the same map after the repair.
+	// early caches a target map that [bucketWork.narrowReservation] has computed before the janitor's
+	// repair, along with the bucket's map at that time. If the repair leaves the bucket's map
+	// unchanged, the target needn't be computed again.
 	early struct{ from, target vbmap.Map }
 	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -58,18 +59,18 @@ type bucketWork struct {
 	discarded cluster.Divergence
 	// evicts is as in [cluster.BucketReport].
 	evicts uint64
-	// These fields are set if copies of some vbuckets are known to differ or to be unreadable,
-	// which rules out some moves: see findings.go.
+	// A vbucket whose copies are known to differ or to be unreadable can't make certain moves: see
+	// findings.go. These fields record the consequences.
 	//
-	//   - inDoubt lists the vbuckets that can't get their planned chains.
-	//   - staying lists the nodes that can't leave the bucket as a result.
-	//   - refusal is the error to report for those vbuckets, once the other moves are done.
+	//   - inDoubt lists the vbuckets whose planned moves are skipped.
+	//   - staying lists the nodes that therefore have to remain servers of the bucket.
+	//   - refusal is the error to report for the skipped moves, once the others are done.
 	inDoubt []uint16
 	staying []string
 	refusal error
 }
 
-// resolve decides which nodes should hold the bucket.
+// resolve sets w.kept to the nodes that should hold the bucket after the rebalance.
 func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	switch {
 	case w.order.Plan != nil:
@@ -86,8 +87,9 @@ func (w *bucketWork) resolve(ctx context.Context) (err error) {
 }
 
 // prepare does everything that has to happen before a bucket's moves. It creates the bucket on new
-// nodes, has the janitor repair it, and chooses its target map. It also takes a new epoch from the
-// store, with which the moves fence out earlier operations.
+// nodes, has the janitor repair it, and chooses its target map. It also gets a new epoch from the
+// store. The moves use that number as a fencing token, so that commands from earlier operations are
+// refused.
 func (w *bucketWork) prepare(ctx context.Context) error {
 	if err := w.checkExpiry(ctx); err != nil {
 		return err
@@ -147,9 +149,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Planned(ctx, target)
 	}
-	// The rebalance is refused before anything has moved, so restore the previous target map. If
-	// the new one stayed in the store, the janitor would take the diverged copies in its chains for
-	// the half-built copies of unfinished moves.
+	// The rebalance has been refused before any move, so put the previous target map back. The new
+	// target may include nodes that have diverged copies. If it stayed in the store, the janitor
+	// would mistake those for copies that an interrupted move had begun to build.
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch,
 		func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
@@ -158,8 +160,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	return refusal
 }
 
-// recheck refuses a move if a finding, or a conflict between collections, has come up since the
-// move was planned.
+// recheck returns an error if a move has become unsafe since it was planned: the vbucket's copies
+// have turned out to differ or to be unreadable, or the servers' collections have turned out to
+// conflict.
 func (w *bucketWork) recheck(plan move.Plan) error {
 	return cmp.Or(w.recheckFindings(plan), w.recheckCollections(plan))
 }
@@ -186,13 +189,13 @@ func (w *bucketWork) join(ctx context.Context) error {
 	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
 }
 
-// joining returns the nodes that must be servers of the bucket while the janitor repairs it.
-// Usually these are the nodes in w.kept, which should hold the bucket after the rebalance.
+// joining returns the nodes that must be servers of the bucket before the janitor repairs it.
+// Usually these are the nodes that should hold the bucket after the rebalance.
 //
-// The exception is an operator's rebalance of a bucket that has lost vbuckets. That rebalance
-// recreates those vbuckets empty, unless the repair finds a copy. A node that was added back may
-// have such a copy, even if it isn't in w.kept. So in that case all active members join, and those
-// that aren't in w.kept leave again after the moves.
+// If an operator rebalances a bucket in which some vbuckets are lost, all other active members join
+// too, and leave again after the moves. A node that was added back may still have a copy of a lost
+// vbucket, which the repair can then find. Otherwise the rebalance would recreate the vbucket
+// empty.
 func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
@@ -203,13 +206,14 @@ func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	return names, err
 }
 
-// narrowReservation lets the janitor delete the old copies that the rebalance won't need. When
-// nodes join the bucket, the janitor reserves all their old copies: it keeps them in case a move
-// can reuse them. If there are such copies, narrowReservation chooses the target map now, before
-// the repair, and limits the reservation to the copies in that map.
+// narrowReservation lets the janitor delete the old vbucket copies that the rebalance won't reuse.
 //
-// It doesn't store the target map yet. The repair would otherwise take diverged copies in that map
-// for the leftovers of unfinished moves.
+// A node that joins the bucket may bring old copies with it. The janitor keeps, or "reserves", all
+// of them, in case a move can resume from one. If there are any, narrowReservation computes the
+// target map ahead of the repair, and tells the janitor to keep only the copies that appear in it.
+//
+// The target map isn't stored yet, because the repair would then mistake diverged copies in it for
+// the leftovers of interrupted moves.
 func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if len(w.Janitor.Reserved(w.name)) == 0 {
 		return nil
@@ -227,7 +231,8 @@ func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	return nil
 }
 
-// repair runs the janitor, which also saves and deletes the diverged copies that may be discarded.
+// repair has the janitor repair the bucket. It also tells the janitor on which nodes it may discard
+// diverged copies. The janitor saves the changes in those copies, and then deletes them.
 func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, err error) {
 	discard := w.order.Returning[w.name]
 	if !w.order.Kind.Automatic() {
@@ -237,10 +242,9 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// No operator has consented to discarding copies, so the reconciliation discards those that
-		// it has chosen itself. It may only delete such a copy after saving its diverged changes,
-		// hence MustSave. With an operator's consent, a copy would be deleted even if nothing could
-		// be saved.
+		// No operator has allowed any copies to be discarded, so use the nodes that the reconciliation
+		// has picked by itself. Because nobody has agreed to lose data, MustSave forbids deleting a
+		// copy unless its diverged changes have been saved.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -265,9 +269,9 @@ func (w *bucketWork) checkPlan(ctx context.Context) error {
 	return planner.CheckBucket(w.order.Plan, doc)
 }
 
-// target returns the map to move to. If the rebalance was started from a plan, the plan's target
-// map is used unchanged. In that case the repair must have left the bucket with the map that the
-// plan starts from.
+// target returns the map that the bucket should have after the moves. A rebalance that executes a
+// plan uses the plan's target map as it is, and fails if the janitor's repair has changed the map
+// that the plan was based on.
 func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map, error) {
 	earlier, chosen := w.order.Targets[w.name]
 	rules := vbmap.Rules{VBuckets: doc.VBuckets, Copies: doc.Replicas + 1, Nodes: settings.NamesOf(w.kept), Complete: true}
@@ -313,8 +317,9 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 	return nil
 }
 
-// setTarget chooses the bucket's target map and stores it. It first has the store and the bucket's
-// workers accept the rebalance's epoch, so that they refuse earlier operations from then on.
+// setTarget chooses the bucket's target map and stores it. Before that, it fences off earlier
+// operations: it gives the rebalance's epoch to the store and the bucket's workers, which refuse
+// older epochs from then on.
 func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	if err := w.Janitor.Claim(ctx, w.name, w.token.Epoch); err != nil {
 		return store.BucketDoc{}, err
@@ -372,8 +377,8 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	names := w.remaining(doc)
 	leaving := lists.Exclude(doc.Servers, names...)
-	// The rebalance has been in control of the bucket's streams. Hand them back to the replication
-	// manager first, so that it reopens any stream that is lost from now on.
+	// During the moves, the rebalance decided which DCP streams were open. Return that job to the
+	// replication manager first, so that any stream that breaks from now on is reopened.
 	if err := w.Workers.Release(ctx, w.name, doc.Servers, w.token); err != nil {
 		return err
 	}
@@ -456,7 +461,8 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 	}
 }
 
-// checkRepaired returns nil if the bucket can be moved after the janitor's run.
+// checkRepaired returns an error if the janitor's report shows a problem that rules out moving the
+// bucket's vbuckets.
 func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorReport) error {
 	lost := &cluster.LostVBuckets{Bucket: w.name, FailedOver: settings.NamesOf(w.Members.FailedOver())}
 	report.Buckets = slices.Clone(report.Buckets) // the original is shared
@@ -476,25 +482,23 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 	return w.checkLost(ctx, lost)
 }
 
-// checkLost decides whether the rebalance may go on although some vbuckets have no copy at all. The
-// given error lists those vbuckets, and checkLost returns it if the rebalance has to stop.
+// checkLost decides whether the rebalance may go on although some vbuckets have no copy left. It is
+// given the error that lists those vbuckets, and returns it if the rebalance has to stop.
 //
-// A rebalance that balances the bucket would recreate those vbuckets empty, so the decision depends
-// on the kind of rebalance:
+// Balancing the bucket would recreate the lost vbuckets empty. So the answer depends on the kind of
+// rebalance:
 //
-//   - A rebuild goes on, because it leaves those vbuckets alone.
-//   - An automatic add-back always stops.
-//   - A reconciliation stops, unless the data is expendable.
-//   - An operator's rebalance, and any other kind, stops if a failed-over node may still have the
-//     data, unless the data is expendable.
+//   - A rebuild goes on, because it doesn't touch them.
+//   - A [Return], which follows an automatic add-back, always stops.
+//   - A [Reconciliation] stops, unless the data is expendable.
+//   - All other kinds stop if a failed-over node may still have the data, unless the data is
+//     expendable.
 //
-// The data counts as expendable in two cases, and a failover of such a bucket has already accepted
-// its loss:
+// The data is expendable in two cases. In both, the failover has already accepted its loss.
 //
-//   - The bucket is a cache, whose data isn't worth waiting for a failed-over node.
-//   - The bucket is ephemeral, and all failed-over nodes are down. Its data won't survive the
-//     restart of those nodes. If such a node turns out to have been only cut off, its copies are
-//     kept as diverged copies.
+//   - The bucket is a cache, so its data isn't worth waiting for.
+//   - The bucket is ephemeral, and all failed-over nodes are down, so they will come back without
+//     the data. (If one of them was only unreachable, its copies are kept as diverged copies.)
 func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
 	switch kind := w.order.Kind; {
 	case len(lost.VBs) == 0, kind.Rebuilds():

@@ -9,14 +9,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checkExpiry checks whether new copies of the bucket's vbuckets would expire documents too early.
-// They do if the default collection has a higher maximum TTL than the bucket, because a new copy
-// starts by applying the bucket's. In that case checkExpiry refuses the bucket if
-// w.order.RefusesExpiry is set, and otherwise logs a warning.
+// checkExpiry guards against new vbucket copies that expire documents too early. That happens if
+// the default collection has a higher maximum TTL than the bucket, because a new copy applies the
+// bucket's limit at first.
 //
-// It then also limits an automatic rebalance to moving replicas. Such a rebalance doesn't even make
-// an existing replica active, because that replica may already have been built with shortened
-// expiries, or may be rolled back to zero and built again.
+// For such a bucket, checkExpiry fails if the order has RefusesExpiry set. Otherwise it logs a
+// warning, and if the rebalance is automatic, restricts it to moving replicas. Even promoting an
+// existing replica is ruled out: it may have been built with shortened expiry times, or may be
+// rolled back to zero and built again.
 func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {

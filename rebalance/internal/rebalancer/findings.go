@@ -16,16 +16,14 @@ import (
 // findings decides which moves are still safe for such a vbucket. This file applies that decision
 // to every kind of rebalance except [KeepCopy], in which an operator has chosen the copy to keep.
 
-// restrict returns the given target map without the moves that are unsafe because of findings,
-// which record that copies of a vbucket differ or are unreadable. If there are unsafe moves, the
-// kind of rebalance decides what happens:
+// restrict removes the unsafe moves from a target map. A move can be unsafe if the vbucket's copies
+// are known to differ or to be unreadable. What happens then depends on the kind of rebalance:
 //
-//   - An automatic rebalance or a rebuild goes on without those moves.
-//   - A [KeepCopy] makes them anyway, because its purpose is to resolve the findings. It also adds
-//     the replicas that couldn't be built because of the findings.
-//   - Any other rebalance is refused. Usually that happens at once. But if the safe moves restore
-//     replicas, and the rebalance wasn't started from a plan, it makes those moves first, and fails
-//     afterwards.
+//   - An automatic rebalance or a rebuild skips the unsafe moves.
+//   - A [KeepCopy] makes them anyway, because its job is to repair such vbuckets. It also adds the
+//     replicas that they have had to go without.
+//   - Any other rebalance fails, usually at once. But if it doesn't execute a plan, and its safe
+//     moves would restore missing replicas, it makes those moves first.
 func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.order.Kind == KeepCopy {
 		return w.fillChosen(ctx, doc, target)
@@ -53,8 +51,8 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 	return allowed, nil
 }
 
-// recheckFindings refuses a move that has become unsafe since it was planned, because the vbucket's
-// copies have since been found to differ or to be unreadable.
+// recheckFindings returns an error if a planned move is no longer safe, because the vbucket's
+// copies have turned out to differ or to be unreadable in the meantime.
 func (w *bucketWork) recheckFindings(plan move.Plan) error {
 	if w.order.Kind == KeepCopy || w.Buckets.Findings.Known(w.name, plan.VB, plan.Old).Allows(plan.Old, plan.New) {
 		return nil

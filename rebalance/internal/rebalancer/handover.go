@@ -12,40 +12,41 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// In a handover, the active copy of a vbucket swaps roles with a replica. Before such a swap,
-// earlier writes have to be persisted. A handover moves its buckets one after the other, and to
-// save time they all share one wait for the disks: a swap only waits for the writes that were made
-// before the whole handover began.
+// A handover moves the actives off a node that is about to stop, by swapping each with one of its
+// replicas. Normally a swap waits until all earlier writes are on disk. To save time, the swaps of
+// a handover only wait for the writes from before the handover began. That way the buckets, which
+// are moved one after another, don't each wait for the disks.
 //
-// By the time a later bucket moves, those writes have long been persisted. Its swaps then don't
-// wait at all, so they wouldn't notice a disk that has hung in the meantime. A bucket may therefore
-// only use the shared wait while the nodes that get its active copies are seen to persist writes.
-// This file polls those nodes to check that.
+// This shortcut has a risk. For the later buckets, those writes were persisted long ago, so the
+// swaps don't wait at all, and wouldn't notice a disk that has hung since. A bucket may therefore
+// only take the shortcut while the nodes that receive its actives keep persisting writes. This file
+// polls those nodes to check that.
 
-// flushInterval is how recently a disk must have persisted something to count as working.
+// flushInterval is how often a handover checks the nodes' disks. A disk counts as working if it has
+// persisted something within this time.
 const flushInterval = time.Second
 
-// flushes is the result of one poll that checks the disks during a handover. The field copies has
-// the bucket's copies on the nodes that are getting its active copies. The field flushing lists
-// those of the nodes that have written something to disk since the previous poll.
+// flushes is the result of one check of the disks during a handover. The check covers the nodes
+// that receive the bucket's actives. It records the state of their vbucket copies, and in the field
+// flushing, which of them have persisted something since the previous check.
 type flushes struct {
 	work     *bucketWork
 	copies   nodeCopies
 	flushing []string
 }
 
-// flushesDue means that it is time to poll the nodes again, to check that their disks still persist
-// writes. It carries the result of the previous poll.
+// flushesDue is the timer message for a handover's next check that the nodes' disks are working. It
+// carries the result of the previous check, for comparison.
 type flushesDue struct{ last flushes }
 
 // nodeCopies maps each node to the state of its vbucket copies of one bucket.
 type nodeCopies = map[string]workercmd.Copies
 
-// readEarlier reads the seqnos of all copies at the start of a handover, by bucket. It returns nil
-// for other kinds of rebalance. When an active later swaps roles with its replica, it only has to
-// wait until these seqnos are persisted, so all buckets share one wait for the disks.
+// readEarlier records, for each bucket, the seqnos that all copies have at the start of a handover.
+// For other kinds of rebalance it returns nil. The handover's swaps of actives and replicas only
+// wait until these seqnos are on disk, rather than all later writes too.
 //
-// It ignores errors. Without a node's answer, a swap is still safe, and only waits longer.
+// Errors are ignored. If a node's seqnos are missing, its swaps are still safe, but wait longer.
 func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) map[string]nodeCopies {
 	if order.Kind != Handover {
 		return nil
@@ -60,8 +61,9 @@ func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) 
 	return earlier
 }
 
-// readTargets reads the state of the copies on the nodes that the bucket's moves go to. It leaves
-// out nodes that don't answer within [flushInterval], so their disks don't count as working.
+// readTargets queries the destination nodes of the bucket's moves for the state of their copies. A
+// node that doesn't answer within [flushInterval] is left out of the result, so its disk won't
+// count as working.
 func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	ctx, cancel := context.WithTimeout(ctx, flushInterval)
 	defer cancel()
@@ -73,9 +75,8 @@ func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	return copies
 }
 
-// awaitFlushes checks the disks of the nodes that the bucket's moves go to. If such a node has
-// unpersisted writes, it gets up to [flushInterval] to persist some, which shows that its disk
-// works.
+// awaitFlushes finds out which destination nodes of the bucket's moves have a working disk. If a
+// node has unpersisted writes, it waits up to [flushInterval] to see the node persist some of them.
 func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
 	first, began := w.readTargets(ctx), time.Now()
 	f := flushes{work: w, copies: first}
@@ -87,7 +88,9 @@ func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
 	return f
 }
 
-// handleFlushes reports to the mover which nodes have working disks, and schedules the next poll.
+// handleFlushes handles the result of a handover's check of the disks. It tells the mover which
+// nodes are persisting writes, so that their swaps can use the shorter wait, and schedules the next
+// check.
 func (r *rebalancer) handleFlushes(c *actors.Context, f flushes) {
 	if f.work == r.current && !r.mover.Over {
 		r.mover.machine.ShareWait(r.earlier[f.work.name], f.flushing)

@@ -14,25 +14,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// In a [KeepCopy], an operator has chosen which copy of a vbucket is the right one. The rebalance
-// makes that copy the active, and rebuilds all other copies from it. It consists of ordinary moves,
-// so the janitor can clean up after it at any point.
+// This file implements [KeepCopy], for which an operator has chosen the correct copy of a vbucket.
+// The rebalance makes that copy the active, and rebuilds all other copies from it. It only uses
+// ordinary moves, so the janitor can clean up wherever it is interrupted.
 //
-// It goes through its bucket in several stages. To keep n1's copy in the chain [n0 n1 n2], it makes
-// these chains, one in each stage:
+// The work is done in stages, each of which is one pass over the bucket. For example, to keep n1's
+// copy in the chain [n0 n1 n2], the stages produce these chains in turn:
 //
 //	[n1 n0 n2]  [n1 n2 -]  [n1 n0 n2]  [n1 n0 -]  [n1 n0 n2]
 //
-// The first stage, called the switchover, makes the chosen copy the active. It comes first because
-// the old active may have wrong expiry times. As long as it is active, it would expire documents
-// too early, and replicate those deletions to all copies.
+// The first stage, the switchover, makes the chosen copy the active. That is urgent, because the
+// old active may have wrong expiry times. It would then expire documents too early, and replicate
+// the deletions to all copies.
 //
-// The later stages delete and rebuild one replica at a time, so that a chain of three keeps its
-// majority. If the rebalance is retried, or continued by the next manager, it begins again at the
-// first stage. That stage then also rebuilds any replica that the interrupted run had deleted.
+// The following stages delete and rebuild the replicas one at a time, so that a chain of three
+// always has a majority.
 //
-// A chain may have had an empty slot from the start, for example because no replica could be
-// rebuilt while the vbucket's copies differed. One more stage at the end then fills that slot.
+// If a chain had an empty slot to begin with, a final stage fills it. The slot may be empty because
+// no replica could be built while the copies differed.
+//
+// After a retry or a change of manager, the rebalance starts again at the first stage. That stage
+// then also rebuilds any replica that the interrupted run had deleted.
 
 // Chosen has the chains that a [KeepCopy] ends with, by vbucket. Their actives are the copies to
 // keep.
@@ -59,9 +61,11 @@ func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 	return chosen, nil
 }
 
-// CheckConsent refuses a choice that loses documents, unless the argument allowsLoss is set.
-// Without allowsLoss it also refuses to keep a vbucket's only copy. Such a choice has no other
-// copies to replace, so its only purpose can be to accept the loss of documents.
+// CheckConsent returns an error if keeping the chosen copies would lose documents, unless the
+// operator has allowed that.
+//
+// Choosing a vbucket's only copy needs the same permission. There are no other copies to replace,
+// so the only point of such a choice is to accept that documents are lost.
 func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsLoss bool) error {
 	if allowsLoss {
 		return nil
@@ -99,13 +103,13 @@ func (c Chosen) fillStage() int {
 	return 1 + 2*replicas
 }
 
-// target returns the map that the bucket should have at the end of a stage of a [KeepCopy]. It
-// fails in two cases:
+// target returns the map that the bucket should have after the given stage of a [KeepCopy]. It
+// fails if the chosen copy can no longer be relied on, which has two causes:
 //
-//   - Something other than this rebalance has changed one of the chains. The other copies might
-//     then no longer be built from the chosen copy.
-//   - The rebalance was interrupted before the chosen copy became the active. That copy has
-//     remained a replica, and may since have been rebuilt from a wrong copy.
+//   - Another operation has changed the vbucket's chain, so the replicas might be rebuilt from a
+//     different copy.
+//   - The rebalance was interrupted while the chosen copy was still a replica. That replica may
+//     have been rebuilt from a bad copy in the meantime.
 func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbmap.Map, error) {
 	target := doc.Map.Clone()
 	for _, vb := range slices.Sorted(maps.Keys(c)) {
@@ -138,10 +142,11 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	return chain
 }
 
-// fillChosen fills the empty replica slots of the chosen vbuckets in the given target map, and
-// returns the result. It only does so in the extra stage at the end of a [KeepCopy]. It avoids
-// nodes that still have a copy of the vbucket outside its chain: the janitor hasn't deleted such a
-// copy, so the copy may have data that is needed.
+// fillChosen computes the target map for the final stage of a [KeepCopy], which fills the empty
+// replica slots of the chosen vbuckets. In all other stages it returns the given map unchanged.
+//
+// It doesn't pick a node that has a leftover copy of the vbucket. The janitor hasn't deleted that
+// copy, so it may contain data that is still needed.
 func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.stage != w.order.Chosen.fillStage() {
 		return target, nil
@@ -165,15 +170,15 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 	return target, nil
 }
 
-// prepareChoice checks and records the operator's choice in a [KeepCopy]. That operation runs in
-// stages, and its first stage makes the chosen copies active.
+// prepareChoice checks the copies that an operator has chosen for a [KeepCopy], and marks them as
+// correct in the bucket's records of damaged or differing copies.
 //
-// Before the first stage, prepareChoice reads the chosen copies in full, so that unreadable
-// documents are found before anything has changed.
+// It is called before each stage of the rebalance, but only acts before the first two:
 //
-// Before both the first and the second stage, it records in the bucket's findings that the chosen
-// copies are the right ones. It only records that for active copies, so a chosen replica is
-// recorded the second time.
+//   - Before the first stage, it reads the chosen copies in full, to find unreadable documents
+//     before anything changes. It marks the chosen copies that are active already.
+//   - The first stage makes the other chosen copies active. They are marked before the second
+//     stage, because only active copies are marked.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
@@ -213,18 +218,21 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	})
 }
 
-// CanSave reports whether a [KeepCopy] can save the copies on a node that is no longer in their
-// vbuckets' chains, before it gives those copies up. That is possible if the node is still a
-// member, and isn't known to be gone.
+// CanSave reports whether a [KeepCopy] can still save a node's vbucket copies to files before it
+// discards them. It is asked about nodes that have dropped out of the vbuckets' chains. The node
+// must still be a cluster member, and must not be known to be dead.
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()
 }
 
-// acceptLosses deals with the documents that may be lost by keeping the given node's copies of the
-// vbuckets in vbs. It saves the other copies that may have those documents, and reports the loss.
-// It then deletes the unreadable documents from the copies that are kept. That step comes last,
-// because the deletions are replicated to the other copies.
+// acceptLosses handles the data loss that an operator has accepted by choosing a node's copies of
+// some vbuckets. It takes three steps:
+//
+//  1. It saves the other copies that may have documents which the chosen ones lack.
+//  2. It reports the possible loss.
+//  3. It deletes the unreadable documents from the chosen copies. This comes last, because the
+//     deletions replicate to the other copies.
 func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) error {
 	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "an operator has kept a copy that was damaged, or may have been"}
 	var unreadable []uint16
@@ -263,10 +271,12 @@ func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, foun
 	return w.Janitor.Prune(ctx, doc, node, unreadable)
 }
 
-// prepareReplacement prepares a stage of a [KeepCopy] that deletes or rebuilds replicas. It saves
-// the copies that the stage is about to delete. It fails if a copy that the stage should build from
-// scratch still exists, because the previous stage has failed to delete it. The move would
-// otherwise reuse that old copy.
+// prepareReplacement runs before each stage of a [KeepCopy] that deletes or rebuilds replicas. It
+// saves the replicas that are about to be deleted.
+//
+// It also checks that the replicas to be rebuilt are really gone. If the previous stage has failed
+// to delete one, prepareReplacement fails, because the move would resume from the old copy instead
+// of starting from scratch.
 func (w *bucketWork) prepareReplacement(ctx context.Context, doc store.BucketDoc) error {
 	if w.order.Kind != KeepCopy || w.stage == 0 {
 		return nil

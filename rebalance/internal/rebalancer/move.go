@@ -34,8 +34,9 @@ type moveEnv struct {
 	parent *actors.PID
 }
 
-// runningMove keeps the timers of one move and reports its progress. It runs in the move's own
-// process, or in the process of a set.
+// runningMove is a vbucket move in progress. It manages the move's timers and reports its progress.
+// It runs either in a process of its own, or in one that it shares with the other moves of a
+// [move.Set].
 type runningMove struct {
 	moveEnv
 	plan    move.Plan
@@ -47,8 +48,8 @@ type runningMove struct {
 	since time.Time
 	// advanced is when the move last made progress.
 	advanced time.Time
-	// The channel recorded delivers the result of [moveEnv.recordSources]. It is nil until the
-	// takeover begins.
+	// recorded delivers the result of storing the old active's purge seqno, which
+	// [moveEnv.recordSources] does in the background. It is nil until the takeover begins.
 	recorded <-chan error
 }
 
@@ -90,8 +91,9 @@ type (
 		vb    uint16
 		event any
 	}
-	// copiesWanted asks for a poll of the nodes' copies, because a move sees no progress. All moves
-	// of the bucket get the answers, as copiesRead.
+	// copiesWanted is sent by a move that seems to have stalled. It asks the mover to query the given
+	// nodes for the state of their copies. Each node's reply goes to all moves of the bucket, in a
+	// copiesRead message.
 	copiesWanted struct{ nodes []string }
 	copiesRead   struct {
 		bucket, node string
@@ -214,10 +216,9 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// The old active's purge seqno has to be stored before the move commits its new chain to
-		// the map. Clients are waiting for that commit, so save time by reading the seqno now,
-		// during the takeover. That is not too early: the new copies are complete by now, and a
-		// takeover never rolls one back.
+		// The old active's purge seqno must be in the store before the new chain is written to the map.
+		// Clients are blocked until then, so get a head start by storing it during the takeover. The
+		// value is already valid: the new copies are complete, and a takeover never rolls one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}
@@ -303,10 +304,11 @@ func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan e
 	return recorded
 }
 
-// commit writes the new chains into the map, and has the map published. The purge seqnos of the old
-// actives must be stored first. If the caller has already begun to store them with
-// [moveEnv.recordSources], it passes that call's channel in the argument recorded, and commit waits
-// for the result. If the argument is nil, commit stores the purge seqnos itself.
+// commit writes the moves' new chains to the map in the store, and has that map published.
+//
+// The purge seqnos of the old actives must be stored first, by [moveEnv.recordSources]. A caller
+// that has already started that passes the resulting channel, and commit waits on it. If the
+// channel is nil, commit calls recordSources itself.
 func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan error) {
 	if recorded == nil {
 		recorded = env.recordSources(c, e.Plans...)

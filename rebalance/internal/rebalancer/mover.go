@@ -18,11 +18,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides.
-// It runs in its owner's process. That process must trap exits, pass each message that it receives
-// to [Mover.Handle], and check the field Over after each call.
+// Mover moves the vbuckets of one bucket for a rebalancer. A [move.Mover] makes the decisions, and
+// Mover carries them out.
+//
+// It has no process of its own. The process that uses it must trap exits, pass every message to
+// [Mover.Handle], and then check the field Over to see whether the moves have ended.
 type Mover struct {
-	// recheck may refuse a move just before it starts, and again after it has waited for disks.
+	// recheck returns an error if a move has become unsafe since it was planned. It is called when
+	// the move starts, and again just before the move switches to its new chain.
 	recheck func(move.Plan) error
 	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted.
 	// Leftovers are the copies that could not be deleted.
@@ -47,8 +50,8 @@ type Mover struct {
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
-	// The field counting lists, by node, the vbuckets whose traffic is counted as move traffic. The
-	// field carriedBefore is the value that the traffic counter had when the moves began.
+	// The replications count the bytes of the vbuckets that are being moved. The field counting lists
+	// those vbuckets by node. carriedBefore is the total byte count from before this bucket's moves.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
@@ -72,8 +75,9 @@ type (
 	replicationEvent struct{ event dcp.Event }
 )
 
-// NewMover returns a mover that carries out the given plans for a bucket. The bucket's workers on
-// all the given servers must already have accepted the token's epoch.
+// NewMover returns a mover that carries out the given moves of a bucket. The token fences off
+// earlier operations. The caller must already have sent its epoch to the bucket's workers on all
+// the given servers.
 func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd.Token, plans []move.Plan) *Mover {
 	return &Mover{
 		recheck: func(move.Plan) error { return nil },
@@ -86,7 +90,8 @@ func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd
 
 // Begin starts the first moves unless the rebalance is paused.
 func (m *Mover) Begin(c *actors.Context, paused bool) {
-	// Subscribe before the first move starts, so that no crash is missed.
+	// Subscribe to the replications' events before the first move starts, so that no crash of a
+	// replication is missed.
 	m.unsubscribe = m.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationEvent{e} })
 	m.Router.CountNothing() // a rebalance that was killed has not turned its counting off
 	m.carriedBefore = m.tracker.transferredBytes()
@@ -138,7 +143,8 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 	m.perform(c, effects)
 }
 
-// readCopies asks nodes for their copies, unless it has just done so for another move.
+// readCopies queries nodes, in the background, for the state of their vbucket copies. It skips a
+// node that was queried less than [stall.Interval] ago.
 func (m *Mover) readCopies(c *actors.Context, nodes []string) {
 	now := c.Clock().Now()
 	for _, node := range nodes {
@@ -153,8 +159,8 @@ func (m *Mover) readCopies(c *actors.Context, nodes []string) {
 	}
 }
 
-// fail ends the moves because of an error that came from outside, rather than from one of the
-// moves. If the moves are already being stopped, fail leaves them to finish.
+// fail ends all moves with an error that none of them has reported itself, such as the failure of a
+// node. It has no effect if the moves are already being stopped.
 func (m *Mover) fail(c *actors.Context, err error) {
 	m.measure(c)
 	m.perform(c, m.machine.Fail(err))
@@ -173,8 +179,8 @@ func (m *Mover) pause(c *actors.Context, paused bool) {
 	m.perform(c, m.machine.Pause(paused))
 }
 
-// abort aborts one move. The caller is answered when the move has ended, or turns out to be too far
-// along. The moves must not be over.
+// abort aborts the move of one vbucket. The caller gets its reply when the move has ended, or when
+// it turns out to be too late to abort it. abort must not be called once m.Over is set.
 func (m *Mover) abort(c *actors.Context, from actors.From, vb uint16) {
 	m.lastID++
 	m.callers[m.lastID] = abortCaller{from, vb}
@@ -231,11 +237,12 @@ func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []m
 	return effects
 }
 
-// handleMoveEnd handles the end of a move. It publishes a [cluster.MoveEnded] event before the end
-// has any consequences, such as the rebalance's final report.
+// handleMoveEnd handles the end of a move. It publishes the [cluster.MoveEnded] event first, so
+// that subscribers see it before anything that follows from it, such as the rebalance's final
+// report.
 //
-// The exception is a failed move that ends all other moves. The event for that move is published
-// later, by [Mover.perform], once the moves are over.
+// If the move has failed and thereby ends all the others, its event is left to [Mover.perform],
+// which publishes it once they have ended.
 func (m *Mover) handleMoveEnd(c *actors.Context, e moveEnded) []move.MoverEffect {
 	m.Leftovers = append(m.Leftovers, e.leftovers...)
 	aborted := errors.Is(e.err, cluster.ErrMoveAborted)
@@ -269,8 +276,8 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
 			m.set = m.moves[e.Plans[0].VB]
 		case move.Proceed:
-			// If the move is refused, the resulting effects go to the front of the queue, so that
-			// they end all moves before another move can begin its switch.
+			// proceed only returns effects if the move has become unsafe, and these end all moves. Put
+			// them at the front of the queue, so that no other move switches to its new chain first.
 			effects = append(m.proceed(c, e.VB), effects...)
 		case move.StopMove:
 			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
@@ -337,10 +344,11 @@ func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.P
 	return nil
 }
 
-// proceed lets a waiting move begin its switch: the takeover, if any, and the steps that put the
-// new chain into use. It first calls m.recheck, because the move may have become unsafe while it
-// waited. If m.recheck refuses, the move fails instead, and proceed returns the machine's effects
-// for that failure.
+// proceed allows a waiting move to switch to its new chain, which includes the takeover if the
+// active moves.
+//
+// The move may have become unsafe while it waited, so proceed checks it again. If it is unsafe,
+// proceed fails the move, and returns the effects of that failure for the caller to perform.
 func (m *Mover) proceed(c *actors.Context, vb uint16) []move.MoverEffect {
 	plan, _ := m.machine.InFlight(vb)
 	if err := m.recheck(plan); err != nil {

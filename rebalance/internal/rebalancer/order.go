@@ -17,9 +17,11 @@ const (
 	Rebalance        Kind = "rebalance"
 	GracefulFailover Kind = "graceful_failover"
 	RequestedRebuild Kind = "requested_rebuild"
-	// KeepCopy rebuilds the other copies of some vbuckets from the one that an operator has chosen.
+	// KeepCopy repairs vbuckets whose copies are in doubt. An operator chooses the copy to keep, and
+	// the other copies are rebuilt from it.
 	KeepCopy Kind = "keep_copy"
-	// Reconciliation moves the data to the wanted nodes.
+	// Reconciliation is the rebalance that rebalance.Cluster.Reconcile starts, to move the data to
+	// the nodes that its caller has asked for.
 	Reconciliation Kind = "reconciliation"
 	// Rebuild fills the replica slots that a failover has emptied.
 	Rebuild Kind = "rebuild"
@@ -59,9 +61,9 @@ func (k Kind) Automatic() bool { return kinds[k].who != "" }
 // Balances reports whether the buckets get balanced maps.
 func (k Kind) Balances() bool { return kinds[k].balances }
 
-// Resumes reports whether the orchestrator retries such a rebalance after a failure, and whether
-// the next manager continues it. For the other kinds, the manager decides afresh whether a
-// rebalance is needed, because the facts may have changed by then.
+// Resumes reports whether an unfinished rebalance of this kind is picked up again: retried after a
+// failure, or continued by the next manager. If not, the manager decides from scratch whether a
+// rebalance is still needed, because the situation may have changed.
 func (k Kind) Resumes() bool { return kinds[k].resumes }
 
 // Yields reports whether a rebalance of this kind is stopped to make way for a more urgent request,
@@ -71,13 +73,16 @@ func (k Kind) Yields() bool { return kinds[k].yields }
 // Rebuilds reports whether the rebalance only builds replicas, on the current servers.
 func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild || k == KeepCopy }
 
-// skipsRefused reports whether the rebalance goes on with the next bucket if it has to refuse one.
-// A graceful failover doesn't, because it needs all buckets. A [KeepCopy] doesn't, because its
-// stages depend on each other. The automatic kinds don't need to, because the manager starts them
-// again for the remaining buckets.
+// skipsRefused reports whether a rebalance of this kind goes on with the next bucket if one bucket
+// has to be left alone to protect its data. These kinds end instead:
+//
+//   - A graceful failover, because it only works if it covers all buckets.
+//   - A [KeepCopy], because each of its stages depends on the previous one.
+//   - The automatic kinds, because the manager restarts them for the remaining buckets anyway.
 func (k Kind) skipsRefused() bool { return !k.Automatic() && k != KeepCopy && k != GracefulFailover }
 
-// Order returns an order of an automatic kind.
+// Order returns the [Order] that starts a rebalance of this kind on the given buckets. The kind
+// must be one that the manager starts automatically.
 func (k Kind) Order(reason string, buckets []string) Order {
 	return Order{Kind: k, Request: cluster.Request{Who: kinds[k].who, Reason: reason, Buckets: buckets}}
 }
@@ -109,15 +114,17 @@ type Order struct {
 	// Rebuild says which chains a rebuild fills, and Avoid where it must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning and Leaving are for a [Return], and list nodes by bucket.
+	// Returning and Leaving are only set for the kind [Return], which gives vbuckets back to nodes
+	// that were added back automatically. Both map a bucket's name to a list of nodes.
 	//
-	// Returning has the nodes that get their vbuckets back. No other node joins the bucket. If
-	// these nodes have diverged copies, those are saved and then deleted.
+	// Returning lists the nodes that get their vbuckets back. Only they join the bucket. Any diverged
+	// copies on them are saved and then deleted.
 	//
-	// Leaving has the nodes that an operator had already begun to empty. The Return moves their
-	// copies away.
+	// Leaving lists the nodes that an operator had already begun to move data off. Their remaining
+	// copies are moved away.
 	Returning, Leaving map[string][]string
-	// Discard lists the nodes whose diverged copies a [Reconciliation] saves, and then deletes.
+	// Discard is only set for a [Reconciliation]. It lists the nodes whose diverged copies may be
+	// deleted, once their changes have been saved.
 	Discard []string
 	// Failbacks are the replicas that a [Failback] or a [Handover] makes active.
 	Failbacks []catalog.Failback
@@ -128,9 +135,9 @@ type Order struct {
 	AllowsLoss bool
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
-	// First, Fruitless and Paused are set if this rebalance continues an earlier one. First is the
-	// ID of the original rebalance, and Fruitless counts the consecutive managers that were lost
-	// without any progress.
+	// These fields are set if this rebalance continues an interrupted one. First is the ID of the
+	// original rebalance. Fruitless is how many managers in a row have died or been replaced before
+	// they completed a single move. Paused means that the moves had been paused.
 	First     string
 	Fruitless int
 	Paused    bool

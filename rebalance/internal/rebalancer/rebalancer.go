@@ -26,8 +26,9 @@ type rebalancer struct {
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
 	current *bucketWork
-	// discarded holds, by bucket, the diverged copies that [bucketWork.rejoinAll] has deleted in
-	// the buckets that haven't begun yet. It is nil until the first bucket's preparation has ended.
+	// discarded lists, by bucket, the diverged copies that were deleted ahead of the bucket's turn,
+	// so that they can be added to its report later. [bucketWork.rejoinAll] deletes them while the
+	// first bucket is being prepared. Until that is done, the map is nil.
 	discarded map[string]cluster.Divergence
 	// earlier is only set for a handover. It has the state of each bucket's copies from when the
 	// handover began: see [Parts.readEarlier].
@@ -73,7 +74,8 @@ type (
 		node   string
 		copies map[uint16]workercmd.Copy
 	}
-	// explained carries the root cause of the rebalance's failure.
+	// explained is the result of the background search for the node that caused the rebalance to
+	// fail. It carries the error to report.
 	explained struct{ err error }
 )
 
@@ -242,8 +244,8 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 	})
 }
 
-// apply carries out a verdict of the [abortMachine]. If the verdict is to abort the moves, apply
-// doesn't end the rebalance itself: [rebalancer.checkMovesOver] does that once the moves are over.
+// apply carries out a decision of the [abortMachine]. If the decision is to abort the moves, the
+// rebalance itself only ends afterwards, in [rebalancer.checkMovesOver].
 func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	switch v.action {
 	case abortMoves:
@@ -263,8 +265,9 @@ func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	return nil
 }
 
-// handleNodeChanged checks whether the rebalance can continue with a node. overdue means that the
-// node has had enough time to return.
+// handleNodeChanged checks a node's health, and aborts the rebalance if it can't continue. A node
+// that may just be restarting is given some time. When that time is up, the function is called
+// again with overdue set.
 func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue bool) error {
 	r.watchIfFull(c, name)
 	verdict, why := r.needed.Judge(name, r.inMoves)
@@ -275,9 +278,9 @@ func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue b
 	return r.apply(c, v)
 }
 
-// watchIfFull starts to watch a node if it is full. A full node doesn't end the rebalance at once,
-// because the moves away from it may free space. Only the moves to that node have to keep making
-// progress.
+// watchIfFull starts to poll a node if it has run out of memory or disk space. That alone doesn't
+// end the rebalance, because moving vbuckets off the node may free some. The polls check that the
+// moves onto the node still make progress.
 func (r *rebalancer) watchIfFull(c *actors.Context, name string) {
 	if r.inMoves && r.full[name] == nil && slices.Contains(r.needed.Names, name) && r.needed.Full(name) {
 		r.full[name] = &nodes.FullNode{}
@@ -310,10 +313,11 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 	return nil
 }
 
-// complete ends a rebalance that has finished all buckets. An operator may have allowed the
-// diverged copies of some nodes to be deleted. That consent is now used up, so complete withdraws
-// it first. The consent stays if the rebalance has skipped a bucket, or was an automatic one or a
-// rebuild.
+// complete ends a rebalance that has been through all its buckets.
+//
+// If an operator has given permission to delete the diverged copies on some nodes, this rebalance
+// has used that permission, so complete revokes it first. It doesn't do that after an automatic
+// rebalance, a rebuild, or a rebalance that has skipped a bucket.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	if r.abort.refused != nil || r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {
@@ -456,8 +460,9 @@ func (r *rebalancer) control(c *actors.Context, from actors.From, command Comman
 	}
 }
 
-// recordStart decides which buckets and nodes take part, and records that the rebalance runs.
-// Nothing is changed before that.
+// recordStart chooses the buckets and nodes that take part in the rebalance, and writes to the
+// store that the rebalance is running. The rebalance changes nothing in the cluster until that
+// write is done.
 func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Order) ([]string, cluster.Report, error) {
 	names, err := p.Buckets.Choose(ctx, order.Buckets)
 	if order.Plan != nil {

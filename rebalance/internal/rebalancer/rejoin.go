@@ -9,23 +9,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// A rebalance handles one bucket at a time, and each can take hours. Meanwhile, a later bucket may
-// have too few replicas for durable writes, although a returning node already has copies that could
-// fill the empty slots. So before the first move, the old copies on returning nodes are put back
-// into their chains, in all buckets of the rebalance.
+// A rebalance handles one bucket at a time, and each can take hours. A bucket that is waiting for
+// its turn may have too few replicas for durable writes. If the rebalance brings back a former
+// server, that node's old copies can fill the gaps right away. So before the first move, the code
+// in this file puts those copies back into their chains, in all buckets of the rebalance.
 
-// readmits reports whether this rebalance may put a returning node's old copies straight into empty
-// replica slots, without a move. A rebuild may not. Nor may a rebalance that was started from a
-// plan, because filling the slots changes the map, and a plan has to start from the map for which
-// it was computed.
+// readmits reports whether this rebalance may fill empty replica slots with the old copies on a
+// former server, without moving anything. All rebalances may, except rebuilds and those that
+// execute a plan. A plan is only valid for the map that it was computed from, and filling slots
+// would change that map.
 func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
-// rejoinAll calls [bucketWork.rejoin] for this bucket, and for the given buckets that the rebalance
-// will reach later. It handles the buckets in parallel, so that a small bucket doesn't wait for the
-// warm-up of a large one. It returns the diverged copies that it has deleted in the later buckets.
+// rejoinAll restores replicas from the old copies on former servers, by calling [bucketWork.rejoin]
+// for this bucket and for the given later buckets of the rebalance. The buckets are handled in
+// parallel, so that a small one doesn't wait for a large one to warm up.
 //
-// It only returns this bucket's error. Errors in the later buckets are just logged, because those
-// buckets are prepared in full when the rebalance reaches them.
+// It returns the diverged copies that were deleted in the later buckets, and any error for this
+// bucket. Errors for the later buckets are only logged, because each is prepared in full when its
+// turn comes.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {
@@ -50,9 +51,9 @@ func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]
 	return discarded, err
 }
 
-// rejoin puts the old copies on returning nodes back into the bucket's empty replica slots. A
-// returning node is one that once held the bucket, and is to hold it again after this rebalance.
-// rejoin does nothing unless there is such a node, and the bucket has an empty slot.
+// rejoin fills the bucket's empty replica slots with the old copies on former servers that this
+// rebalance brings back. It makes those nodes servers again, and has the janitor repair the bucket.
+// It does nothing if there is no such node, or no empty slot.
 func (w *bucketWork) rejoin(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil || !planner.LacksReplicas(doc) {

@@ -44,8 +44,8 @@ func (s *RunState) View() RunView {
 	return s.view
 }
 
-// Show publishes the progress. The fraction never falls, and p.State is ignored: see
-// [RunState.ShowState].
+// Show publishes the rebalance's progress. It never lowers the published Fraction. It also leaves
+// the published State as it is: use [RunState.ShowState] to change that.
 func (s *RunState) Show(p cluster.Progress) {
 	p.Nodes = maps.Clone(p.Nodes)
 	s.change(func(v *RunView) {

@@ -47,14 +47,14 @@ type Tracker struct {
 	report cluster.Report
 
 	machine *progress.Machine
-	// carriedBefore is the value of the router's traffic counter when this rebalance began, which
-	// covers the moves of earlier rebalances. fileBytes counts the bytes that engines have copied
-	// as files. The router's counter omits those, because they pass through no replication.
+	// The router counts the bytes that all moves have sent over DCP, including those of earlier
+	// rebalances. carriedBefore is that count at the start of this rebalance. fileBytes is the size
+	// of the data files that engines have copied directly, which the router doesn't see.
 	carriedBefore, fileBytes uint64
 	// inMoves means that vbuckets are being moved.
 	inMoves bool
-	// shown is when the progress was last published. due means that a timer is running to publish
-	// it again.
+	// These fields limit how often the progress is published. The field shown is the time of the last
+	// update, and due is true while a timer for the next one is running.
 	shown time.Time
 	due   bool
 	// asked is when the nodes were last asked for seqnos; asking means that they have
@@ -91,7 +91,8 @@ func (t *Tracker) BeginBucket(c *actors.Context, name string) {
 	t.show(c)
 }
 
-// observe updates the moves from msg. It returns false if msg is not about them.
+// observe updates the progress from a message that the rebalancer has received. It returns false if
+// the message isn't meant for the tracker.
 func (t *Tracker) observe(c *actors.Context, msg any) bool {
 	now := c.Clock().Now()
 	machine := t.machine
@@ -192,9 +193,10 @@ func (t *Tracker) announceStuck(now time.Time) {
 	t.Events.Publish(cluster.RebalanceStuck{ID: t.report.ID, Stuck: *view.Stuck, At: now})
 }
 
-// countItems asks the servers how many documents the new copies need. Nothing waits for the answer.
-// The query is expensive, because an engine opens every data file to answer it. So it is skipped if
-// the plans of the moves already have the document counts.
+// countItems finds out how many documents the new copies need, for the progress display. It asks
+// the servers in the background. That is expensive, because an engine has to open every data file.
+// So a rebalance that doesn't balance the bucket uses the counts in its move plans instead, if they
+// are all known.
 func (t *Tracker) countItems(c *actors.Context, w *bucketWork) {
 	if needs, known := progress.PlannedNeeds(w.plans); known && !w.order.Kind.Balances() {
 		t.machine.Counted(needs)
@@ -219,7 +221,8 @@ func (t *Tracker) bucketReport() *cluster.BucketReport {
 	return &t.report.Buckets[len(t.report.Buckets)-1]
 }
 
-// progress records the progress of the moves.
+// progress records in the report how many of the bucket's moves are done, and publishes the new
+// totals.
 func (t *Tracker) progress(c *actors.Context, m move.Progress) {
 	b := t.bucketReport()
 	t.report.Moves += m.Done - b.Moves

@@ -24,16 +24,17 @@ type Agents struct {
 
 	mu    sync.Mutex
 	peers map[string]*peer
-	// silent maps each unresponsive node to the reason.
+	// silent lists the nodes that have stopped responding, each with the error that showed it.
 	silent map[string]error
-	// The field opened is when this manager started. The previous manager may have had sessions
-	// with the agents until then.
+	// The field opened is when this manager started, and so the latest time at which the previous
+	// manager can have renewed its sessions with the agents.
 	opened time.Time
 }
 
 var _ workercmd.Workers = (*Agents)(nil)
 
-// New returns a client without connections. It works while its Child runs.
+// New returns an [Agents] that isn't connected to any agent yet. It only works while the supervisor
+// that [Agents.Child] describes is running.
 func New(o Options) *Agents {
 	return &Agents{Options: o, peers: map[string]*peer{}, silent: map[string]error{}, opened: time.Now()}
 }
@@ -164,8 +165,9 @@ func (ag *Agents) Call(ctx context.Context, node, request, bucket string, args, 
 	return p.publicError(err)
 }
 
-// Leave makes a node's agent end all replications and leave the cluster. No further requests are
-// sent to it until the node has been removed from [Options].Peer.
+// Leave makes a node's agent stop all replications and leave the cluster. If that succeeds, the
+// agent is sent no more requests. That only changes if the node is removed, so that [Options].Peer
+// no longer knows it, and is then added again.
 func (ag *Agents) Leave(ctx context.Context, node string) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -191,10 +193,9 @@ func (ag *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers detects that the address configured for one node's agent leads to the agent of a
-// different node. The argument node names the node whose configured address was dialled. Answers
-// reports whether the agent that was found at that address belongs to the node that the argument
-// other names.
+// Answers reports whether the wrong agent answers at a node's address. For example, Answers("n2",
+// "n1") is true if the manager has dialled the address configured for n1's agent, and has reached
+// n2's agent there.
 func (ag *Agents) Answers(other, node string) bool {
 	p := ag.peer(node)
 	if p == nil {
@@ -212,13 +213,12 @@ func (ag *Agents) EverReached() bool {
 	return slices.ContainsFunc(ag.all(), func(p *peer) bool { return p.snapshot().Instance != "" })
 }
 
-// Release makes a node's agent drop the requests that it has not started. That works even if the
-// agent can't be reached: the manager stops renewing the session, and the agent drops those
-// requests when the session expires.
+// Release makes a node's agent drop the requests that it hasn't started yet. It works even if the
+// agent is unreachable: the manager stops renewing its session, and the agent drops the requests
+// when the session expires.
 //
-// Release returns the time by which the session has certainly expired, and no new session is opened
-// before then. Any session that the previous manager had with the agent has also expired by that
-// time.
+// It returns a time by which both this manager's session and any session of the previous manager
+// have certainly expired. No new session is opened before that time.
 func (ag *Agents) Release(node string) time.Time {
 	ag.mu.Lock()
 	p := ag.peers[node]
@@ -268,7 +268,8 @@ func (ag *Agents) Buckets(node string) []string {
 	return p.wantedBuckets()
 }
 
-// Count sets the vbuckets whose traffic to a node counts as move traffic.
+// Count tells a node's agent which vbuckets of a bucket are being moved to the node. The agent
+// counts the bytes that it replicates for them, and [Agents.Carried] returns the total.
 func (ag *Agents) Count(bucket, node string, vbs []uint16) {
 	if p := ag.peer(node); p != nil {
 		p.updates.change(updateKey{wire.CountRequest, bucket}, wire.Count{VBuckets: vbs})
@@ -323,7 +324,8 @@ func (ag *Agents) Expect(bucket string, chains vbmap.Map) {
 	}
 }
 
-// Heard returns when each node's engine last sent something over a replication.
+// Heard returns, for each node, the last time that any agent received something from that node's
+// engine over a replication.
 func (ag *Agents) Heard() map[string]time.Time {
 	last := map[string]time.Time{}
 	for _, p := range ag.all() {

@@ -17,11 +17,11 @@ import (
 // bucket is a bucket that a node serves, or that still has to be stopped there. The fields are
 // guarded by peer.mu.
 type bucket struct {
-	// The field wanted means that the bucket should run at the agent.
+	// The field wanted is true if the bucket should be running at the agent.
 	//
-	// startRequested means that [Agents.Start] has been called, and that [peer.reconcile] has yet
-	// to act on that call. Commands for the bucket wait meanwhile, even if the bucket was started
-	// earlier, because the agent may have stopped it by itself since then.
+	// startRequested is true from a call of [Agents.Start] until [peer.reconcile] acts on it.
+	// Commands for the bucket wait during that time. They wait even if the bucket has been started
+	// before, because the agent may have stopped it on its own since.
 	wanted, startRequested bool
 	// instance is the agent process in which the bucket runs, or empty while the bucket is being
 	// started. err is why the bucket could not be started.
@@ -42,8 +42,9 @@ func (p *peer) bucketOf(name string) *bucket {
 	return b
 }
 
-// reconcile makes the agent start or stop a bucket, according to its wanted field. After a stop, it
-// returns the seqnos that the node has confirmed.
+// reconcile has the agent start or stop a bucket, depending on whether the bucket should be running
+// there. If it stops the bucket, it returns the seqnos up to which the node may have acknowledged
+// durable writes.
 func (p *peer) reconcile(ctx context.Context, name string) (workercmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
@@ -158,33 +159,34 @@ type workerProxy struct {
 	queue   workercmd.Queue
 	lastID  int
 	pending map[int]pendingCall
-	// The field starting means that the bucket is being started. The field again means that another
-	// start was requested meanwhile.
+	// The flag starting is set while a request to start the bucket is in progress. If another start
+	// is asked for during that time, the flag again is set, and the request is repeated afterwards.
 	starting, again bool
 	// pipelined maps a vbucket to a [pipelinedCommand]: the vbucket's next command, which was sent
 	// in advance as part of the request for the previous command.
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
-	// steady means that the last query got the same answer as the one before, and that no query has
-	// been sent since. So the bucket is idle, and its engine responds.
+	// steady means that the last two queries for the bucket's copies got the same answer, and that no
+	// query is in flight. That shows that the bucket is idle, and that its engine responds.
 	//
-	// Only then may the next query be sent over the [exchange], the shared stream of batched
-	// requests. A query on the exchange can't be cancelled. If every query were sent there, they
-	// would pile up while the engine is frozen.
+	// Only in that state may a query be sent over the [exchange], the shared stream of batched
+	// requests. Queries can't be cancelled there, so they would pile up if the engine were frozen.
 	steady atomic.Bool
 }
 
-// pendingCall holds what is needed to send a caller's command, and to reply to that caller. If the
-// command is a change, its pendingCall is stored until the [workerProxy] sends that change.
+// pendingCall has the details of a call to a [workerProxy] that are needed to forward its command
+// and to reply. Commands that change something have to wait for their turn, and the proxy keeps
+// their pendingCall until then.
 type pendingCall struct {
 	from     actors.From
 	next     workercmd.Command
 	instance string
 }
 
-// pipelinedCommand is a command that the agent may have started already, with its
-// answer if there is one.
+// pipelinedCommand is a command that was sent to the agent ahead of time, along with the previous
+// command for the same vbucket. The agent may have executed it already. The answer is nil unless it
+// has arrived.
 type pipelinedCommand struct {
 	command      workercmd.Command
 	id, instance string
@@ -193,7 +195,8 @@ type pipelinedCommand struct {
 
 // The messages of a workerProxy.
 type (
-	// startDue is sent by [Agents.Start] and for each new session.
+	// startDue tells the proxy to make sure that its bucket is running at the agent. It is sent by
+	// [Agents.Start], and whenever a new session begins.
 	startDue struct{}
 	started  struct{}
 	changed  struct{ id int }
@@ -275,12 +278,12 @@ func (p *workerProxy) answer(ctx context.Context, command workercmd.Command, ask
 	asked.from.Reply(workercmd.Answer{Value: value, Err: p.publicError(err)})
 }
 
-// takePipelined prepares the request r for a command that the agent may have started already,
-// because the command was sent in advance with the previous command for its vbucket. In that case r
-// gets the ID under which the agent knows the command, so that it isn't executed twice. r also gets
-// the command's answer, if that has arrived.
+// takePipelined checks whether a command has already been sent to the agent ahead of time, along
+// with the previous command for its vbucket. If so, it gives the request the ID that was used then,
+// so that the agent doesn't execute the command twice. It also attaches the answer, if that has
+// arrived.
 //
-// If a different command was sent in advance for the vbucket, takePipelined forgets it.
+// If the command that was sent ahead is a different one, takePipelined forgets it.
 func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	scope, vb := workercmd.ScopeOf(command)
 	if scope == workercmd.WholeBucket {
@@ -296,9 +299,9 @@ func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	}
 }
 
-// timeoutMargin is how much longer the [workerProxy] waits for a read-only command than the agent
-// itself does. The proxy's caller waits longer still. So if the command times out at the agent, the
-// caller gets the agent's specific error, instead of a bare timeout.
+// timeoutMargin is added to the agent's timeout for a read-only command, to get the timeout of the
+// [workerProxy]. The proxy's caller has a longer timeout still. So the agent times out first, and
+// the caller gets the agent's specific error instead of a bare timeout.
 const timeoutMargin = time.Second
 
 func (p *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {
@@ -345,8 +348,8 @@ func (p *workerProxy) command(ctx context.Context, command workercmd.Command, as
 	return wire.DecodeValue(command, value)
 }
 
-// decodeCopies decodes the answer to a query, and caches the result, because an idle bucket gives
-// the same answer every time.
+// decodeCopies decodes the agent's reply to a query for the bucket's copies. An idle bucket gives
+// the same reply every time, so the decoded value is cached.
 func (p *workerProxy) decodeCopies(answer *knownAnswer) (_ any, err error) {
 	p.steady.Store(answer.decoded != nil)
 	if answer.decoded == nil {

@@ -18,8 +18,8 @@ import (
 // ErrOldAgent means that an agent does not know a request.
 var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
 
-// callOptional sends a request that agents of earlier releases don't know. It does not wait for a
-// connection.
+// callOptional sends a request that older agents don't support, and returns [ErrOldAgent] for such
+// an agent. If there is no session with the agent, it fails at once instead of waiting for one.
 func (ag *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -88,7 +88,8 @@ func (ag *Agents) Save(ctx context.Context, node string, what workercmd.Save) (s
 }
 
 // treeLimit is the timeout for fetching an agent's supervision tree. It is short, because a user is
-// waiting, but twice the agent's timeout for its supervisors.
+// waiting. But it is twice as long as the agent waits for its own supervisors, so that the agent
+// can still report one that hangs.
 const treeLimit = 2 * time.Second
 
 var (

@@ -77,8 +77,9 @@ func (p *peer) run(ctx context.Context) {
 	}
 }
 
-// hello opens a session. If the agent has restarted, the replications that were lost in the restart
-// are reported before any request is sent to the new process.
+// hello opens a session with the agent. If the agent has restarted since the last session, its
+// replications are gone. hello then publishes their crash events, before callers can use the new
+// session.
 func (p *peer) hello(ctx context.Context) (*session, error) {
 	addr, ok := p.Peer(p.node)
 	if !ok {
@@ -191,9 +192,9 @@ func (p *peer) maxLease() time.Duration {
 	return min(lease, time.Until(p.Until()))
 }
 
-// extendLease records that the agent may keep the session open until the given time. It records
-// nothing, and returns false, while [Agents.Release] is letting the session expire. The session
-// must not be opened or renewed then.
+// extendLease notes that the agent may consider the session valid until the given time. After a
+// call of [Agents.Release], the session is meant to expire. During that time extendLease does
+// nothing and returns false, and the caller must not open or renew a session.
 func (p *peer) extendLease(until time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,10 +221,11 @@ type agentClock struct {
 	at time.Time
 }
 
-// read sets the clock from an answer that has just arrived.
+// read records the time on the agent's clock, in milliseconds, from a reply that has just arrived.
 func (c *agentClock) read(ms int64) { c.ms, c.at = ms, time.Now() }
 
-// after returns the agent's time d from now, 0 if its clock is not known.
+// after returns what the agent's clock will show, in milliseconds, once the duration d has passed.
+// It returns 0 if the agent hasn't reported its clock.
 func (c *agentClock) after(d time.Duration) int64 {
 	if c.ms == 0 {
 		return 0
@@ -292,19 +294,19 @@ func (p *peer) disconnect(s *session) {
 	}
 }
 
-// report accumulates the state from an agent's answers.
+// report holds the agent's latest reply to a heartbeat, and the running total of the bytes that the
+// agent has transferred for moves.
 type report struct {
 	last wire.Report
 	at   time.Time
 	// instance is the agent process that has last reported.
 	instance string
-	// traffic is the total traffic of moves since the agent was first reached, over all of its
-	// processes.
+	// traffic is the number of bytes that the agent has transferred for moves since this manager
+	// first reached it. It keeps growing across restarts of the agent.
 	traffic uint64
-	// The field counted is the last value of the current agent process's traffic counter that has
-	// been accounted for. Only an increase beyond that value is added to the field traffic. At the
-	// first contact with the agent, it is set to the counter's value, so that the traffic of
-	// earlier managers isn't added.
+	// The agent reports a running count of the bytes that it has transferred. The field counted is
+	// the last count seen, so that only the increase is added to r.traffic. At the first contact it
+	// starts at the agent's current count, which leaves out the moves of earlier managers.
 	counted uint64
 }
 
@@ -323,7 +325,8 @@ func (p *peer) recordReport(instance string, r wire.Report) {
 	p.report.count(instance, r.Carried)
 }
 
-// count adds the increase in an agent process's counter of move traffic to the total.
+// count updates r.traffic, given the number of bytes that an agent process has transferred for
+// moves since it started. Only the increase since the last report is added.
 func (r *report) count(instance string, carried uint64) {
 	if instance == r.instance && carried > r.counted {
 		r.traffic += carried - r.counted
@@ -337,8 +340,8 @@ func (p *peer) transferredBytes() uint64 {
 	return p.report.traffic
 }
 
-// heardFrom calls the function each for every other node, with the time at which that node's engine
-// last sent something to p's node.
+// heardFrom calls the given function for every node that p's node replicates from. It passes the
+// time at which data last arrived from that node's engine.
 func (p *peer) heardFrom(each func(node string, at time.Time)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -8,15 +8,16 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// directory is the process that starts a connection for each node's agent, and ends those of nodes
-// that no longer have one.
+// directory is the process that keeps one [connection] process running for every node that has an
+// agent. It starts and stops them as agents are added and removed.
 type directory struct {
 	actors.Base
 	agents *Agents
 	// connected has the agents with a connection, by node.
 	connected map[string]*peer
-	// The field working means that connections are being started or ended. The field again means
-	// that the peers have changed meanwhile.
+	// The flag working is set while a goroutine is starting and stopping connection processes. If the
+	// set of agents changes during that time, the flag again is set, and the work is repeated
+	// afterwards.
 	working, again bool
 }
 
@@ -58,10 +59,12 @@ func (d *directory) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// connectionName is the name of the process that has the connection to a node's agent.
+// connectionName returns the name of the [connection] process for a node's agent.
 func connectionName(node string) string { return "agent of " + node }
 
-// follow starts and ends connections, and returns the agents that have a connection afterwards.
+// follow starts a [connection] process for each new agent, and stops those of the nodes that no
+// longer have an agent. It is given the agents that had such a process before, and returns those
+// that have one now.
 func (ag *Agents) follow(ctx context.Context, before map[string]*peer) map[string]*peer {
 	now := map[string]*peer{}
 	for _, p := range ag.all() {

@@ -29,8 +29,8 @@ type eventStream struct {
 	instance string
 	last     uint64
 	waiting  []heldAnswer
-	// The field up has the replications that are connected, according to the events so far. It maps
-	// each of them to its incarnation.
+	// The map up lists the replications that are connected, according to the events so far. The value
+	// is the Incarnation from the replication's latest event, which is needed to report its crash.
 	up map[dcp.Replication]uint64
 }
 
@@ -41,8 +41,9 @@ type heldAnswer struct {
 	ready  chan struct{}
 }
 
-// begin is called for each new session. If this is the first session with the agent, the events
-// that the agent has recorded so far are skipped.
+// begin is called for each new session. If the session is with the same agent process as before,
+// the events continue where they left off. Otherwise the events that the process has recorded so
+// far are skipped.
 func (es *eventStream) begin(w *wire.Welcome) {
 	es.mu.Lock()
 	defer es.mu.Unlock()
@@ -84,7 +85,8 @@ func (es *eventStream) awaitEvent(ctx context.Context, instance string, number u
 	return err
 }
 
-// markDelivered releases the answers that were waiting for an event.
+// markDelivered records that all events up to the given number have been delivered. It releases the
+// replies that were held back until then.
 func (es *eventStream) markDelivered(number uint64) {
 	es.mu.Lock()
 	defer es.mu.Unlock()
@@ -224,7 +226,8 @@ func (es *eventStream) publish(instance string, e dcp.Event) {
 	es.peer.Events.Publish(e)
 }
 
-// track records which replications are connected, and returns the current agent process.
+// track updates the set of connected replications from an event. It returns the ID of the agent
+// process that the events come from.
 func (es *eventStream) track(event dcp.Event) (instance string) {
 	es.mu.Lock()
 	defer es.mu.Unlock()
@@ -255,9 +258,9 @@ func (es *eventStream) reportCrashes(reason error) {
 	for link := range up {
 		known[link.Bucket] = true
 	}
-	// This manager has seen no events for replications that started before its first session with
-	// the agent. So if it knows of no replication in a bucket, assume one from each node whose
-	// engine has sent something to this node.
+	// es.up misses the replications that started before this manager first connected to the agent,
+	// because it never saw their events. So if no replication is known for a bucket, assume that
+	// there is one from every node that has sent data to this node.
 	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
 			es.peer.heardFrom(func(producer string, _ time.Time) {

@@ -12,19 +12,21 @@ import (
 )
 
 const (
-	// linger is how long an order (a request to the agent) waits to be batched with other orders
-	// into one write. Batching pays off because waking the agent and its engine costs more than
-	// executing an order. This time is long enough for moves whose answers arrived together to send
-	// their next orders.
+	// linger is how long a request to the agent is held back, so that it can share a write with other
+	// requests. Waking up the agent and its engine costs more than executing a request, so batching
+	// pays off. When several moves get their replies together, this delay is enough for all their
+	// next requests to end up in one batch.
 	linger = time.Millisecond
 	// maxQueued is the maximum number of orders in one write. Further callers wait.
 	maxQueued = 256
 )
 
-// exchange is the body of a [wire.ExchangeRequest]: it sends orders in batches, and passes each
-// answer to its caller.
+// exchange multiplexes many small requests, called orders, over one long-running
+// [wire.ExchangeRequest]. It serves as the body of that HTTP request, to which it writes the orders
+// in batches. It also passes each reply to the caller that is waiting for it.
 type exchange struct {
-	// ended is closed when no more answers will arrive. Calling end also closes it.
+	// The channel ended is closed when the exchange is over, and no more replies will arrive. The
+	// function end terminates the exchange, and so closes that channel.
 	ended <-chan struct{}
 	end   context.CancelFunc
 	// queued holds the encoded orders that are waiting to be written. batch holds those that are
@@ -48,7 +50,9 @@ func (e *exchange) addLine(line []byte) {
 	e.batch.WriteByte('\n')
 }
 
-// Read is called by the HTTP client, which writes each result to the socket.
+// Read implements [io.Reader] for the HTTP client, which sends the result of each call to the
+// agent. It blocks until an order is queued, and then waits briefly for more, so that they are sent
+// together.
 func (e *exchange) Read(p []byte) (int, error) {
 	if e.batch.Len() == 0 {
 		select {

@@ -30,17 +30,17 @@ type Options struct {
 	// TLS returns the TLS configuration for a new connection. If the field is nil, connections use
 	// HTTP/2 without TLS, which is only allowed on loopback addresses.
 	TLS func() (*tls.Config, error)
-	// Name returns the name by which a node's agent knows its own node. Usually that is the
-	// argument itself. But while the manager is trying out a node's new settings, it refers to the
-	// node by a temporary name, which the agent doesn't know.
+	// Name translates the manager's name for a node into the name that the node's agent knows. The
+	// two only differ while the manager is testing new settings for a node, which it does under a
+	// temporary name.
 	Name func(node string) string
 	// Former returns the UUIDs of clusters that the node was taken over from; see [wire.Hello].
 	Former func(node string) []string
 	// Dial opens the TCP connections. Nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 
-	// Cluster returns the cluster's UUID and Term the manager's current term. Manager is a new ID
-	// for each start of the manager.
+	// Cluster returns the cluster's UUID, and Term returns the manager's current term. Manager
+	// identifies this run of the manager, and must be different after each start.
 	Cluster func() string
 	Term    func() wire.Term
 	Manager string
@@ -49,8 +49,8 @@ type Options struct {
 	Until func() time.Time
 	// Directory returns the addresses of all nodes' engines.
 	Directory func() wire.Directory
-	// Serves reports whether a node is a server of a bucket. Agents end buckets that their node no
-	// longer serves.
+	// Serves reports whether a node is a server of a bucket. If an agent still runs the replications
+	// of a bucket that its node no longer serves, it is told to stop them.
 	Serves func(ctx context.Context, bucket, node string) (bool, error)
 	// Start has the number of connections and the limits for every bucket's replications.
 	Start wire.Start
@@ -61,8 +61,8 @@ type Options struct {
 	// calls, events and peers, and returns nil for nil.
 	Public func(node string, err error) error
 
-	// Events and SupervisorEvents receive the events of all agents. StateSet is called after a
-	// copy's state has changed.
+	// Events receives the replication events of all agents, and SupervisorEvents the events of their
+	// supervisors. StateSet, below, is called when an agent has set the state of a vbucket copy.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
 	// Announce receives each event before Events does, together with the agent process that sent

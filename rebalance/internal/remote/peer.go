@@ -32,8 +32,9 @@ const (
 	// maxAnswer limits the size of an answer. The limit is several times the size of an answer that
 	// lists the states of 65,536 vbuckets.
 	maxAnswer = 64 << 20
-	// maxShortValue limits the size of an answer in an exchange, where heartbeats and events may
-	// have to wait behind it. It is enough for 1,024 copies.
+	// maxShortValue is the largest reply that the agent may send over the [exchange], the shared
+	// stream on which heartbeats and events may have to wait behind it. It is enough for the state of
+	// 1,024 vbucket copies.
 	maxShortValue = 64 << 10
 )
 
@@ -54,24 +55,27 @@ type peer struct {
 	// left means that the agent was told to leave the cluster. It may belong to another cluster by
 	// now, so the manager opens no new session with it.
 	left atomic.Bool
-	// closed means that the [connection] process has ended. [peer.dial] then fails, because nothing
-	// would ever close a network connection that a late request opened.
+	// closed means that the [connection] process has ended. From then on [peer.dial] fails. Otherwise
+	// a late request could open a network connection that nobody would ever close.
 	closed atomic.Bool
-	// running is a semaphore for [peer.run]. When a connection process is killed, its goroutine
-	// keeps running for a while. Without the semaphore, that goroutine could shut down the session
-	// of the restarted process.
+	// running is a semaphore that lets only one goroutine execute [peer.run] at a time. If the
+	// [connection] process is killed and restarted, its old goroutine lives on for a moment, and
+	// could otherwise shut down the new process's session.
 	running chan struct{}
 
 	mu sync.Mutex
 	// changed is closed and replaced when something changes that requests may be waiting for.
 	changed chan struct{}
 	info    Peer
-	// reportedInstance is the agent process that was last reported to [Options].Changed.
+	// reportedInstance is the ID of the agent process that was last passed to the callback
+	// [Options].Changed.
 	reportedInstance string
 	session          *session // nil if there is none
-	// expires is the time by which the agent will certainly have ended the session, unless the
-	// session is renewed. The field released is set by [Agents.Release]. Until that time, no
-	// session may be opened or renewed, so that the current one expires.
+	// p.expires is the time by which the agent will certainly have ended the session, unless it is
+	// renewed.
+	//
+	// p.released is the time before which no session may be opened or renewed. [Agents.Release] sets
+	// it, to make the current session expire.
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
@@ -83,8 +87,8 @@ func (p *peer) nextID() string { return p.series + "/" + strconv.FormatUint(p.la
 // session is a session with an agent.
 type session struct {
 	wire.Welcome
-	// cluster is the UUID that the cluster had when the session was opened. If the cluster gets a
-	// new UUID, the session is ended, and a new one is opened.
+	// cluster is the cluster's UUID at the time the session was opened. If the UUID changes, this
+	// session is replaced by a new one.
 	cluster string
 	// clock is only used by the connection.
 	clock agentClock
@@ -149,8 +153,8 @@ type request struct {
 	args         any
 	// startWithin is how long the request may wait at the agent before it starts; 0 means no limit.
 	startWithin time.Duration
-	// awaitTimeout is how long the request waits for an unreachable agent. 0 means retryTimeout,
-	// which is also the maximum.
+	// awaitTimeout limits how long the request waits for an unreachable agent to come back. The wait
+	// never exceeds retryTimeout, which is also the default.
 	awaitTimeout time.Duration
 	// instance is the agent process that the request is for. If empty, it is set to the first
 	// process that the request reaches.
@@ -161,23 +165,24 @@ type request struct {
 	// refused, no agent is running, and there is nothing to stop. The request then fails at once,
 	// instead of waiting for the agent.
 	onlyStops bool
-	// short means that the request and its answer are so small that other requests can afford to
-	// queue behind them.
+	// short means that both the request and its reply are small. Such a request may be sent over the
+	// shared [exchange], where it won't hold up the requests behind it.
 	short bool
-	// The field known holds the previous answer to the same request, so that the agent needn't send
-	// the value again if it is unchanged. [peer.do] replaces it if the answer has changed. It is
-	// nil for requests whose answers aren't kept.
+	// The field known caches the last reply to this kind of request. Its digest is sent along, so
+	// that the agent can omit the value if it hasn't changed. [peer.do] updates the cache. The field
+	// is nil if replies aren't cached.
 	known *knownAnswer
-	// steady means that the answer is expected to be the same as the previous one, which is in the
-	// field known. The agent leaves out an unchanged value, so the request may be sent over the
-	// [exchange], like a short one.
+	// steady means that the reply will probably equal the cached one in r.known. The agent omits an
+	// unchanged value, so the reply is likely to be small, and the request may be sent over the
+	// shared [exchange].
 	steady bool
-	// The field next is a follow-up command that is sent in advance with this request. The agent
-	// may start it as soon as this request has succeeded, which saves a round trip.
+	// r.next, if set, is the command that the caller will send after this one. It travels with this
+	// request, so that the agent can start it as soon as this one has succeeded. That saves a round
+	// trip.
 	next *wire.Next
-	// id is the request's ID. It is only set beforehand if the command has already been sent in
-	// advance, as the follow-up of an earlier request. earlyAnswer is then the command's answer, if
-	// that came with the answer to the earlier request.
+	// id is the request's ID, which [peer.do] normally assigns. But if the command has already been
+	// sent ahead, along with an earlier request, the caller sets id to the ID that was used then. It
+	// also sets earlyAnswer if the command's reply has already arrived.
 	id          string
 	earlyAnswer *wire.Answer
 }
@@ -257,8 +262,9 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 	}
 }
 
-// await returns the current session. If there is none, await waits for one. It waits less long if
-// the agent has already been unreachable for a while.
+// await waits until the request can be sent, and returns the session to send it in. It gives up
+// after retryTimeout. If the agent is already unreachable, that timeout counts from when it became
+// so.
 func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	var limit <-chan time.Time
 	for {
@@ -292,8 +298,13 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	}
 }
 
-// ready returns the session if r can be sent now. Otherwise it returns the reason, if that is
-// known; final means that waiting will not help. p.mu must be held.
+// ready checks whether a request can be sent now. There are three outcomes:
+//
+//   - It can be sent: ready returns the session, and final is true.
+//   - It never can: ready returns an error, and final is true.
+//   - The caller should wait: final is false, and the error, if any, says what is in the way.
+//
+// p.mu must be held.
 func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	switch s = p.session; {
 	case p.info.State == Refused:
@@ -323,7 +334,8 @@ func (p *peer) snapshot() Peer {
 	return p.info
 }
 
-// call is like do, but takes Go values for the arguments and the answer.
+// call sends a request with [peer.do], and decodes the JSON reply into the last argument, unless
+// that is nil.
 func (p *peer) call(ctx context.Context, name, bucket string, args, answer any) error {
 	value, err := p.do(ctx, &request{name: name, bucket: bucket, args: args})
 	if err != nil || answer == nil {
@@ -332,7 +344,8 @@ func (p *peer) call(ctx context.Context, name, bucket string, args, answer any) 
 	return json.Unmarshal(value, answer)
 }
 
-// post sends a request once. It only returns transport errors.
+// post makes one attempt to send a request. It only returns an error if the transport fails. An
+// error from the agent is returned inside the [wire.Answer].
 func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, error) {
 	request := wire.Request{ID: r.id, Next: r.next, BeginMS: r.startWithin.Milliseconds(), Bucket: r.bucket}
 	if r.known != nil {
@@ -368,7 +381,8 @@ func (p *peer) withSender(s *session, r wire.Request) wire.Request {
 	return r
 }
 
-// isOutdated reports whether a request was refused because the cluster's UUID has changed.
+// isOutdated reports whether the agent has refused a request because the cluster has got a new UUID
+// since the session was opened.
 func (p *peer) isOutdated(s *session, err error) bool {
 	_, wrong := err.(*wire.WrongCluster) //nolint:errorlint // the refusal itself
 	return wrong && s.cluster != p.Cluster()
@@ -403,7 +417,9 @@ func (p *peer) roundTrip(ctx context.Context, client *http.Client, name string, 
 	return decode(io.LimitReader(body, maxAnswer), r.Next != nil)
 }
 
-// decode reads an answer and, if next is set, any answer to the pipelined request that follows it.
+// decode reads the agent's reply to a request. If the request carried a follow-up command, which
+// the boolean says, the response may also contain the reply to that command. decode then returns it
+// in the field Next.
 func decode(text io.Reader, next bool) (answer wire.Answer, err error) {
 	decoder := json.NewDecoder(text)
 	if err := decoder.Decode(&answer); err != nil || !next {

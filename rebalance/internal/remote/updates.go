@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// updates holds the settings and state that must be delivered to an agent. Only the newest update
-// of each kind is sent, and each new session resends all kinds.
+// updates is the queue of information that the manager keeps an agent supplied with, such as the
+// engines' addresses and which nodes are unresponsive. Only the newest value for each [updateKey]
+// is sent. All values are sent again at the start of each session.
 type updates struct {
 	// due signals that there may be updates to send.
 	due chan struct{}
@@ -22,8 +23,9 @@ type updates struct {
 	pending []updateKey
 }
 
-// updateKey identifies a kind of update: the request that carries it, and the bucket or node that
-// it is about.
+// updateKey identifies a value that the manager sends to an agent. A newer value with the same key
+// replaces the older one. The key consists of the name of the request that carries the value, and
+// the bucket or node that the value is about.
 type updateKey struct{ request, about string }
 
 func (u *updates) set(key updateKey, value any) {
@@ -36,7 +38,7 @@ func (u *updates) set(key updateKey, value any) {
 	u.add(key)
 }
 
-// change is like set, but does nothing if the value is unchanged.
+// change stores a value and queues it for sending, unless the key already has that value.
 func (u *updates) change(key updateKey, value any) {
 	u.mu.Lock()
 	known, ok := u.values[key]
@@ -103,7 +105,8 @@ func (u *updates) next(possible func(updateKey) bool) (key updateKey, value any,
 	return key, u.values[key], true
 }
 
-// sendUpdates sends the agent its updates.
+// sendUpdates sends the agent each value that is queued in p.updates, until ctx ends. A value that
+// can't be sent is retried after a pause.
 func (p *peer) sendUpdates(ctx context.Context, s *session) {
 	p.endUnserved(ctx, s)
 	for ctx.Err() == nil {

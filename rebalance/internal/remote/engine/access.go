@@ -106,7 +106,8 @@ func (d direct) Login(ctx context.Context, user kv.Credentials, bucket string) e
 	return err
 }
 
-// MayChange tests the permission by setting the engine's current manifest again as this user.
+// MayChange checks whether a user may change a bucket's collections. To find out, it logs in as
+// that user, and sends the engine the manifest that the engine already has.
 func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
 	if d.isUnauthenticated() {
 		return nil
@@ -190,7 +191,7 @@ type login struct {
 // Format prints only the user, for any verb, so that the password is never printed.
 func (l login) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "login of %q", l.User) }
 
-// Limit is the timeout for the engine.
+// Limit returns how long the agent waits for its engine to check the login.
 func (login) Limit() time.Duration { return loginTimeout }
 
 // loginTimeout is the agent's timeout for checking a login with its engine.

@@ -10,16 +10,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
 
-// compactionStall is how long the agent lets a compaction run without progress. The agent needs a
-// timeout of its own, because a manager can't cancel a request that changes something.
+// compactionStall is how long the agent lets a compaction run without progress. The agent needs its
+// own timeout, because a manager can't cancel a request that changes something.
 //
-// The timeout has to be shorter than the manager's. The agent measures progress by counters for the
-// whole bucket. If the manager gave up first, it would start to compact the next file. The counters
-// would then rise again, and the hanging request would not time out.
+// It must be shorter than the manager's timeout. The agent can only see the progress of the bucket
+// as a whole. If the manager gave up first and moved on to the next file, that compaction would
+// look like progress, and the hanging one would never time out.
 const compactionStall = 29 * time.Minute
 
-// compaction returns the handler for [enginecmd.Compact], which calls run. A compaction may
-// continue for as long as it makes progress, unless the manager sets a timeout.
+// compaction returns the handler for [enginecmd.Compact]. It wraps the given function, which does
+// the compaction, in a timeout. If the manager hasn't set one, the compaction may run for as long
+// as it makes progress.
 func (e *Engine) compaction(run func(context.Context, string, order[json.RawMessage]) (any, error)) Handler {
 	local := func(ctx context.Context, _, bucket string, o enginecmd.Order) error {
 		return e.connections.Do(ctx, bucket, false, o.Do)

@@ -134,9 +134,9 @@ func (e *Engine) begin(ctx context.Context) (within context.Context, done func()
 // set no timeout.
 const maxTimeout = time.Hour
 
-// Do calls the function do with a pooled connection to the engine, and returns that function's
-// answer. If the function publishes a map, it uses a lock that all requests share, so an older map
-// never replaces a newer one.
+// Do runs the given function with a pooled connection to the engine, and returns its result. All
+// such functions share a lock for publishing maps, so that concurrent requests can't replace a
+// newer map with an older one.
 func (e *Engine) Do(
 	ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
 ) (answer any, err error) {

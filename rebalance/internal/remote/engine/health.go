@@ -48,15 +48,16 @@ type attempt struct {
 	bucketLock chan struct{}
 }
 
-// state is the engine's answer to a health check. Waiting means that there is no answer yet, and
-// that the manager should ask again.
+// state is the agent's reply to a request that checks the engine's health. If Waiting is true, the
+// engine hasn't responded yet, and the manager should repeat the request.
 type state struct {
 	Waiting    bool   `json:"waiting,omitempty"`
 	Connection uint64 `json:"connection,omitempty"`
 	Version    string `json:"version,omitempty"`
 }
 
-// attempt returns the live connection, or the attempt to get one.
+// attempt returns the latest attempt to connect to the engine, which may be in progress or have
+// succeeded. If it has failed, or its connection has broken, a new attempt is started and returned.
 func (c *healthChecker) attempt() *attempt {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,7 +136,9 @@ const (
 	handshakeInterval  = 100 * time.Millisecond
 )
 
-// openHealth opens the connection for health checks, and waits until clients can connect too.
+// openHealth opens the connection for health checks. If the engine has a TLS port for clients, at
+// e.LocalTLS, openHealth also waits until a handshake succeeds there. An engine that clients can't
+// connect to isn't healthy.
 func (e *Engine) openHealth(ctx context.Context) (health.Connection, error) {
 	engine, err := health.Connector(func(string) (kv.Endpoint, bool) { return e.Endpoint(), true }, e.Frozen, e.IdleSince)(ctx, e.Node)
 	if err == nil {
@@ -223,7 +226,9 @@ func (e *Engine) healthNoop(ctx context.Context, _ string, q Question) (any, err
 	return state{Waiting: err != nil}, nil
 }
 
-// awaitHealthLost waits until a connection has ended.
+// awaitHealthLost handles a manager's long poll for the end of a health check connection. It
+// returns when that connection to the engine has broken. If the request times out first, the reply
+// has Waiting set.
 func (e *Engine) awaitHealthLost(ctx context.Context, _ string, q Question) (any, error) {
 	a := e.checker.connection(q.Connection)
 	if a == nil {
@@ -279,8 +284,10 @@ func checkBuckets[T any](
 	}
 }
 
-// Health is like [health.Connector], for engines with remote agents. If an agent does not answer
-// within frozen/4, the node's problem is cluster.NodeNoAgent.
+// Health returns a function that opens connections for health checks, like [health.Connector], but
+// through the nodes' agents. The duration is how long an engine may be silent before it counts as
+// frozen. An agent has a quarter of that time to reply, or its node is reported as
+// cluster.NodeNoAgent.
 func Health(call Caller, frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	return func(ctx context.Context, node string) (health.Connection, error) { //nolint:contextcheck // the connection outlives the call
 		h := &remoteHealth{call: call, node: node, timeout: frozen / 4, done: make(chan struct{})}
@@ -326,8 +333,9 @@ func (h *remoteHealth) connect(ctx context.Context) error {
 	return h.Noop(ctx)
 }
 
-// ask repeats a request until the engine has answered. The agent must answer within the timeout,
-// even if the engine does not.
+// ask sends a health check request to the agent, and repeats it for as long as the agent replies
+// that it is still waiting for the engine. The agent itself must reply to each request within
+// h.timeout.
 func (h *remoteHealth) ask(ctx context.Context, name string) (state state, err error) {
 	for ctx.Err() == nil {
 		state, err = h.once(ctx, name)

@@ -7,14 +7,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
-// order wraps a command in a request to an agent. C is the command's own type, or its encoded form.
+// order is the body of a request that asks an agent to run a command on its engine. C is either the
+// command's type, or json.RawMessage for a command that is still encoded.
 type order[C any] struct {
 	// LimitMS is the agent's timeout, 0 if the caller has none.
 	LimitMS int64 `json:"limit_ms,omitempty"`
 	Command C     `json:"command"`
 }
 
-// Limit is how long the engine may take.
+// Limit returns the timeout for running the command on the engine.
 func (o order[C]) Limit() time.Duration { return time.Duration(o.LimitMS) * time.Millisecond }
 
 // Send returns a function that sends commands to engines through their agents.
@@ -27,7 +28,8 @@ func Send(call Caller) enginecmd.Send {
 	}
 }
 
-// publishOrder is an order whose map can travel as an attachment.
+// publishOrder is the request to publish a map on an engine. It has its own type so that the map,
+// which is large, can be sent as raw bytes after the request's JSON: see wire.Detachable.
 type publishOrder order[enginecmd.Publish]
 
 // Detach implements wire.Detachable.
@@ -36,7 +38,8 @@ func (o publishOrder) Detach() (rest any, config []byte) {
 	return o, config
 }
 
-// publish returns the handler of a [publishOrder] whose map was attached.
+// publish returns the handler for a [publishOrder] whose map has arrived separately, as raw bytes
+// after the JSON. It is given those bytes.
 func (e *Engine) publish(config []byte) Handler {
 	return Handle(e, true, func(ctx context.Context, bucket string, o order[enginecmd.Publish]) (any, error) {
 		o.Command.Config = config
@@ -44,15 +47,15 @@ func (e *Engine) publish(config []byte) Handler {
 	})
 }
 
-// Question holds the arguments of all requests that are not commands. Each kind of request uses
-// only some of the fields.
+// Question holds the arguments of this package's requests, except those that carry a command of
+// package enginecmd. Each kind of request uses only some of the fields.
 type Question struct {
 	LimitMS int64 `json:"limit_ms,omitempty"`
 	// Connection is an ID that the agent has returned in an earlier answer. It identifies a
 	// connection to the engine or, in a request for documents, an open [reader].
 	Connection uint64   `json:"connection,omitempty"`
 	Buckets    []string `json:"buckets,omitempty"`
-	// Name is the address of an engine.
+	// Name is, despite its name, the address of the engine that the agent should contact.
 	Name string `json:"name,omitempty"`
 	// The remaining fields are for reading documents.
 	VB       uint16 `json:"vb,omitempty"`
@@ -60,7 +63,8 @@ type Question struct {
 	Values   bool   `json:"values,omitempty"`
 	Page     uint64 `json:"page,omitempty"`
 	OnlyKeys bool   `json:"only_keys,omitempty"`
-	// Packed asks for [page].Packed. Agents before 1.1 ignore it.
+	// Packed asks for the documents in the compact binary form of [page].Packed. Agents before 1.1
+	// ignore it.
 	Packed bool `json:"packed,omitempty"`
 }
 

@@ -12,10 +12,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// This file avoids encoding and sending a value that the manager already has.
+// A manager polls an agent, and often gets the same large reply again. This file avoids encoding
+// and sending such a reply twice. The agent adds a digest to the reply, the manager includes that
+// digest in its next request, and the agent leaves out the value if it still matches.
 
-// minDigested is the size in bytes from which the value in an answer gets a digest. The answer to a
-// query for copies always gets one if it is in the form of [wire.Pack], however small it is.
+// minDigested is the minimum size, in bytes, of a reply for which the agent computes a digest, so
+// that it needn't send the same value again. The state of a bucket's copies gets a digest at any
+// size if it is encoded by [wire.Pack].
 const minDigested = 4 << 10
 
 func digest(value []byte) string {
@@ -49,8 +52,9 @@ type encodings struct {
 	last map[string]encodedAnswer
 }
 
-// of returns copies in packed form, from the cache if they are unchanged. If they have changed, it
-// also evicts the buckets that are no longer running.
+// of returns the state of a bucket's copies, encoded by [wire.Pack]. If the state hasn't changed
+// since the last call, the result comes from the cache. Whenever it updates the cache, it also
+// removes the entries of buckets that are no longer running.
 func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []string) (encodedAnswer, error) {
 	e.mu.Lock()
 	last, known := e.last[bucket]

@@ -97,7 +97,9 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 	return &order.Request, http.StatusBadRequest, err
 }
 
-// decode parses a request, and takes missing fields from sender.
+// decode parses a request from JSON. The second argument supplies defaults for the fields that the
+// JSON omits. That is how the requests within an exchange inherit the sender and session of the
+// exchange itself.
 func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 	order = sender
 	if err = json.Unmarshal(text, &order); err == nil && len(order.ID)+len(order.Manager)+len(order.Cluster) > maxID {
@@ -106,18 +108,19 @@ func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 	return order, err
 }
 
-// work is the execution of a request.
+// work is a request that is ready to be executed. It says how to start the request, and whether it
+// changes anything.
 type work struct {
 	changes bool
-	// endsWithSession means that the work is cancelled when the leading manager is gone. It is
-	// false for commands to bucket workers, because the workers handle the loss of the manager
-	// themselves.
+	// endsWithSession means that the request is cancelled when the manager's session ends. It is
+	// false for commands to bucket workers, which deal with the loss of the manager on their own.
 	endsWithSession bool
 	// begin starts the work without blocking. The function that it returns waits for the result.
 	begin func() func(ctx context.Context) (any, error)
 }
 
-// find returns the work for a request.
+// find looks up how to execute a request: either as a command to a bucket's worker, or with one of
+// the server's handlers.
 func (s *server) find(name string, r *wire.Request) (work, error) {
 	command, ok, err := wire.DecodeCommand(name, r.Args)
 	if err != nil {
@@ -206,8 +209,9 @@ func (s *server) beginNext(r *wire.Request) {
 // answers are sent together, which saves a round trip.
 const nextTimeout = 50 * time.Millisecond
 
-// withNext appends the answer to the pipelined request, if that request was started and completes
-// within nextTimeout.
+// withNext saves the manager a round trip if a request came with a follow-up command. If that
+// command has been started, withNext waits up to nextTimeout for it to finish, and appends its
+// reply to the reply to the request.
 func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) []byte {
 	if r.Next == nil || answer == nil {
 		return answer
@@ -248,7 +252,9 @@ func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 	return s.text(answer)
 }
 
-// order starts a request for a change, unless the same request has arrived before.
+// order starts to execute a request that changes something, and returns the record that will hold
+// its reply. If the manager has sent the same request before, order returns the existing record
+// instead.
 func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) (*order, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -274,10 +280,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	// Start the work while holding s.mu, so that the session can't end between the checks above and
-	// the start. If the session ends later, the work is certain to have been started before that,
-	// and a bucket worker finds the command in its mailbox ahead of the message about the session's
-	// end.
+	// Start the request while still holding s.mu, so that the session can't end between the checks
+	// above and the start. A bucket worker thus always receives a command before it is told that the
+	// command's session has ended.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Start(func() error {
 		stack.Grow()
@@ -295,9 +300,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	return one, nil
 }
 
-// end stores the answer of an order. The argument dropped means that the order was cancelled
-// because its session has ended. Its answer is then the refusal that it would have got if it had
-// arrived after the end of the session.
+// end stores the reply to a request that changes something. If the request was dropped because its
+// session ended, the given result is ignored. The reply is then the same error that the request
+// would have got if it had arrived after the session.
 func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
 	if dropped {
 		s.mu.Lock()
@@ -360,9 +365,10 @@ const (
 	writeTimeout = 30 * time.Second
 )
 
-// stream sends all events after the event number in r, and then new events as they occur. It also
-// sends whatever is queued in the outbox called answers. The stream ends when another manager
-// becomes the leader, or if the reader is too slow.
+// stream writes the agent's events to a long-running HTTP response. It begins after the event
+// number in the request, and goes on with new events as they occur. Any replies that are queued in
+// the given outbox are written to the same response. The stream ends when another manager becomes
+// the leader, or if the manager reads too slowly.
 func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers *outbox) {
 	var from wire.Events
 	malformed := unmarshal(r.Args, &from)

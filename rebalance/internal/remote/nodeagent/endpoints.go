@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// nodes has the addresses of all nodes' engines: our own node's from the configuration, the others
-// from the manager.
+// nodes is the agent's address book of engines. The address of its own engine comes from its
+// configuration, and the manager supplies all others.
 type nodes struct {
 	own      string
 	engine   func() kv.Endpoint
@@ -22,7 +22,7 @@ type nodes struct {
 	addrs map[string]string
 }
 
-// follow replaces the addresses with those from a manager.
+// follow replaces the engines' addresses with the list that a manager has sent.
 func (n *nodes) follow(d wire.Directory) {
 	addrs := make(map[string]string, len(d.Nodes))
 	for _, node := range d.Nodes {
@@ -53,23 +53,23 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	return n.endpoint(node, addr), true
 }
 
-// loadGuard keeps an agent that has no manager from connecting to an engine that has restarted, or
-// been replaced, since the agent last had a manager.
+// loadGuard keeps an agent that may have been replaced from interfering with its successor.
 //
-// The danger is that a manager has moved the node to a new engine with a new agent, and that the
-// engine address which this old agent uses now leads to the new engine. The old agent would then
-// interfere with the new agent's replications.
+// A manager can move a node to a new engine with a new agent. If the old agent keeps running, the
+// engine address that it knows may now lead to the new engine, whose replications it would disrupt.
+// So an agent without a manager opens no replications if its engine has restarted or been replaced
+// since it last had one.
 //
-// An agent that has a manager needs no such guard, because managers only move a node once the old
-// agent's session has expired.
+// An agent that has a manager is safe, because a manager only moves a node after the old agent's
+// session has expired.
 type loadGuard struct {
 	nodes     *nodes
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// The engine gives a bucket a new ID each time it loads the bucket. The field known is the ID
-	// that the agent saw when it last connected to its own engine while it had a manager. The field
-	// unknown means that the agent's latest connection to that engine has found a different ID.
+	// An engine gives a bucket a new ID each time it loads the bucket, so a change of that ID reveals
+	// a restart or a different engine. g.known is the last ID that the agent saw on its own engine
+	// while it had a manager. g.unknown is true if the engine now reports a different one.
 	known   string
 	unknown bool
 }
@@ -77,7 +77,8 @@ type loadGuard struct {
 var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while this agent had no manager: %w",
 	mcbp.StatusTemporaryFailure)
 
-// find is [nodes.find] for the replications of one bucket.
+// find returns the endpoint of a node's engine, for the replications of one bucket. It adds a hook
+// that refuses DCP connections while this agent may have been replaced: see [loadGuard].
 func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 	endpoint, ok := g.nodes.find(node)
 	endpoint.BeforeDCP = func(load string) error {
@@ -90,9 +91,8 @@ func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 			}
 			g.unknown = load != g.known
 		}
-		// Refuse connections to the other nodes too, and not just those to our own engine. If a new
-		// agent has replaced this one, a producer would drop that agent's connection in favour of
-		// ours.
+		// Refuse connections to other nodes' engines too. If a new agent has replaced this one, our
+		// connection would make the producer drop the new agent's.
 		if g.unknown && !led {
 			return errUnknownLoad
 		}

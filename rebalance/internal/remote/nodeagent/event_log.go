@@ -19,10 +19,11 @@ type eventLog struct {
 	// size is the total size of the lines in bytes. It is at most max, unless there is
 	// only one line.
 	size, max int
-	// The channel more is closed and replaced when there are new events, or when readers have to
-	// check the leader again.
+	// The channel more wakes up the goroutines that stream events to managers. It is closed and
+	// replaced when there are new events, or when they have to check whether their manager is still
+	// the leader.
 	more chan struct{}
-	// unflushed counts the events that were added since the channel more was last closed.
+	// unflushed is the number of events that have been added since the readers were last woken up.
 	unflushed int
 }
 
@@ -61,7 +62,8 @@ func (l *eventLog) add(e wire.Event) {
 	}
 }
 
-// flush makes readers send the events that add has held back.
+// flush wakes up the readers if there are events that they haven't been told about. Those exist
+// because [eventLog.add] doesn't wake them for events that aren't urgent.
 func (l *eventLog) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

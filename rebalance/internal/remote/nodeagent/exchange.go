@@ -18,16 +18,17 @@ const (
 	// maxOrder is the maximum size of an order in an exchange, where other orders have to wait
 	// behind it.
 	maxOrder = 64 << 10
-	// ordersAtOnce is the maximum number of unanswered orders in an exchange. At that limit, the
-	// agent reads no further orders until one is answered. So the orders of an exchange take at
-	// most maxBodies bytes, which is the same limit as for the requests outside exchanges.
+	// ordersAtOnce is how many requests in an exchange may be unanswered at a time. At that limit,
+	// the agent stops reading until it has answered one. The value limits their memory to maxBodies
+	// bytes, the same as for ordinary HTTP requests.
 	ordersAtOnce = maxBodies / maxOrder
 	// linger is how long an answer waits to be batched with other answers.
 	linger = 5 * time.Millisecond
 )
 
-// takeover is the name of the order for a vbucket takeover. Its answer is never delayed for
-// batching, because clients can't use the vbucket until the manager has published its new active.
+// takeover is the name of the request for a vbucket takeover. The agent sends the reply to it at
+// once, instead of batching it with other replies, because clients can't use the vbucket until the
+// manager has published the new active.
 var takeover = workercmd.SpecOf(workercmd.Takeover{}).Name
 
 // exchange answers a [wire.ExchangeRequest].
@@ -69,9 +70,9 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	_ = orders.Wait() // the manager repeats orders without an answer
 }
 
-// outbox collects the answers to the orders of an exchange, so that several of them are sent in one
-// write. That also batches the traffic in the other direction: if the manager's moves get their
-// answers together, they send their next orders together.
+// outbox batches the agent's replies in an exchange, the stream over which a manager sends its
+// small requests. Several replies then go out in one write. That helps in the other direction too:
+// vbucket moves that get their replies together also send their next requests together.
 //
 // The zero value is an outbox that always stays empty.
 type outbox struct {
@@ -82,7 +83,8 @@ type outbox struct {
 	mu sync.Mutex
 	// open counts the orders without an answer.
 	open int
-	// timer signals due after linger. It is nil if no answer is waiting.
+	// timer signals the channel due once the first queued reply has waited for [linger]. It is nil if
+	// no reply is queued.
 	timer *time.Timer
 }
 
@@ -90,7 +92,7 @@ func newOutbox() *outbox {
 	return &outbox{answers: make(chan []byte, ordersAtOnce), due: make(chan struct{}, 1)}
 }
 
-// expect registers a pending answer, which add queues later.
+// expect records that a request has started, whose reply will later be passed to [outbox.add].
 func (o *outbox) expect() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -94,7 +94,8 @@ type Host struct {
 	stops             *handover.Relay
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
-	// serverLock is a semaphore that is held from the opening of a server until it is closed.
+	// serverLock ensures that only one [server] is open at a time. After a restart, the new server
+	// waits for it until the old one has been closed.
 	serverLock chan struct{}
 
 	listener net.Listener
@@ -174,9 +175,9 @@ func (h *Host) start(ctx context.Context) error {
 	return nil
 }
 
-// tree returns the supervision tree. If the pool restarts, it has lost its replications, so the
-// server restarts too: managers then treat the agent as a new process, and restore the
-// replications.
+// tree returns the agent's supervision tree. If the pool of bucket workers restarts, all
+// replications are lost. The HTTP request server is then restarted too, so that the manager sees
+// what looks like a new agent process, and sets up the replications again.
 func (h *Host) tree() supervisor.Spec {
 	return supervisor.Spec{
 		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
@@ -262,8 +263,9 @@ func (h *Host) Close(ctx context.Context) error {
 		}
 	}
 	if h.http != nil {
-		// Managers whose requests are cut off resend them to the next agent process, as after a
-		// crash. A graceful HTTP/2 shutdown would take a second.
+		// Close the connections abruptly, because a graceful HTTP/2 shutdown would take a second. That
+		// is safe: a manager resends its interrupted requests to the next agent process, as it would
+		// after a crash.
 		_ = h.http.Close()
 		h.serving.Wait()
 	} else if h.listener != nil {
@@ -279,7 +281,8 @@ func (h *Host) Close(ctx context.Context) error {
 	return errors.Join(append(errs, h.system.Close(ctx))...)
 }
 
-// HandOver is [handover.Call.Ask] for the agent's node.
+// HandOver asks the leading manager to move the active vbuckets off the agent's node, and waits for
+// the result. See [handover.Call.Ask] for details.
 func (h *Host) HandOver(ctx context.Context, kind handover.Kind) error {
 	return handover.Call{Kind: kind, AgentDone: h.root.Done()}.Ask(ctx, h.stops)
 }

@@ -41,8 +41,9 @@ func (h *Host) answerStop(_ context.Context, _ string, a handover.Answer) (any, 
 	return struct{}{}, h.stops.Deliver(a)
 }
 
-// treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns
-// which of them hangs.
+// treeLimit is how long the agent waits for its supervisors when it describes its supervision tree.
+// The manager's timeout is longer, so the manager still gets a reply, which shows the supervisor
+// that hangs.
 const treeLimit = time.Second
 
 // describe answers a [wire.TreeRequest].
@@ -69,8 +70,8 @@ func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, erro
 	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil
 }
 
-// users passes the user accounts of applications on to the engine. It applies one request at a
-// time, and refuses a request that is older than the last one from the same sender.
+// users handles a manager's requests to set the application users on the engine. It applies one
+// request at a time. If a sender's requests arrive out of order, it refuses the outdated one.
 type users struct {
 	apply func(ctx context.Context, passwords, privileges []byte) error
 	// lock guards the other fields, which identify the newest request.

@@ -15,16 +15,16 @@ type leader struct {
 	Cluster string    `json:"cluster,omitempty"`
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
-	// Left lists the clusters that the node used to belong to before another cluster took it over.
-	// The entries are abbreviated UUIDs, separated by spaces.
+	// Left lists the clusters that the node belonged to before another cluster took it over, as
+	// abbreviated UUIDs separated by spaces.
 	//
-	// One entry wouldn't be enough, because a single recovery changes the cluster's UUID once for
-	// each bucket, and each new UUID counts as another cluster. Agents before 0.7 drop this field.
+	// It has to be a list, because a recovery changes the cluster's UUID once for each bucket, and to
+	// the agent each new UUID is a different cluster. Agents before 0.7 drop this field.
 	Left string `json:"left,omitempty"`
 }
 
-// maxLeft is the maximum number of cluster UUIDs in [leader].Left. It keeps that list small enough
-// for the state file, whose size is fixed.
+// maxLeft is how many former clusters the agent remembers in [leader].Left. The list must fit in
+// the state file, which has a fixed size.
 const maxLeft = 64
 
 func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
@@ -36,7 +36,8 @@ func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
 // expired.
 type leadership struct {
 	node, instance string
-	// leader is recorded on disk before that manager may change anything.
+	// leader is the manager that the agent obeys. It must be written to the state file before that
+	// manager's requests may change anything.
 	leader
 	// session is the current session's ID, or empty if there is none. until is when the
 	// session expires.
@@ -90,9 +91,10 @@ func (l *leadership) recognise(r *wire.Request) error {
 	return nil
 }
 
-// admit returns an error if a request may not start. The argument changes means that the request
-// changes something. Only such a request needs a session that is still valid at the time now. For
-// other requests, that time is ignored.
+// admit returns an error if a request must be refused. Every request must come from a manager that
+// hasn't been replaced, and must be meant for this agent process. A request that changes something
+// also needs a session that hasn't expired by the given time. For other requests, the time is
+// ignored.
 func (l *leadership) admit(r *wire.Request, changes bool, now time.Time) error {
 	if err := l.recognise(r); err != nil {
 		return err

@@ -6,9 +6,10 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 )
 
-// orders keeps requests for changes and their answers. A manager whose connection breaks repeats
-// its requests, because it can't know whether they have arrived. They must not be executed twice: a
-// second takeover of a vbucket would fail.
+// orders remembers the recent requests that change something, along with their replies, so that
+// none is executed twice. A manager whose connection breaks can't know whether its requests have
+// arrived, so it sends them again. Executing them again would do harm: a second takeover of a
+// vbucket would fail, for example.
 type orders struct {
 	byID map[orderID]*order
 	// running is the number of orders without an answer.
@@ -58,8 +59,8 @@ func (o *orders) begin(id orderID) (*order, error) {
 	return one, nil
 }
 
-// end sets the answer of an order. An order that was not executed is removed, so that the request
-// can be repeated.
+// end stores the reply to a request, and wakes up those who wait for it. If the request wasn't
+// carried out, it is forgotten, so that it is executed if the manager sends it again.
 func (o *orders) end(one *order, answer []byte, carriedOut bool, now time.Time) {
 	one.answer, one.at = answer, now
 	close(one.done)

@@ -16,8 +16,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// hello stores the new leader on disk, and then opens a session. If the write fails, a manager of
-// the agent's cluster still gets a session, through which it learns that the disk has failed.
+// hello handles a manager's request to open a session. It first writes to the state file that this
+// manager is now the leader.
+//
+// If the agent already belongs to the manager's cluster, the session is opened even if that write
+// fails, so that the manager can learn of the broken disk.
 func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrived time.Time) (any, error) {
 	var h wire.Hello
 	if err := unmarshal(r.Args, &h); err != nil {
@@ -90,12 +93,12 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 	}
 }
 
-// begin opens a session for the manager in the argument next.
+// begin opens a session for the given manager.
 //
-// If that manager still has a session, its running requests continue, and the new session expires
-// no later than the old one would have. That limit is needed because the answer to the manager's
-// hello request may get lost. The manager would then not know of the new session, and would still
-// rely on the expiry time from its last answered heartbeat.
+// If the manager's previous session is still valid, its running requests continue, and the new
+// session inherits that session's expiry time as an upper limit. The reason is that the reply to
+// this hello may get lost. The manager wouldn't know of the new session then, and would still count
+// on the expiry time from its last successful heartbeat.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -163,7 +166,8 @@ func (s *server) clockMS() int64 { return s.Clock.Now().Sub(s.started).Milliseco
 
 func (s *server) buckets() []string { return slices.Sorted(slices.Values(s.Workers.Buckets(s.Node))) }
 
-// handlers returns the handlers for requests about replications, and those from the options.
+// handlers returns the server's request handlers by name: its own, which control the replications,
+// and the additional ones from its options.
 func (s *server) handlers() map[string]engine.Handler {
 	own := map[string]engine.Handler{
 		wire.DirectoryRequest: change(func(_ context.Context, _ string, d wire.Directory) (any, error) {
@@ -178,10 +182,9 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// Stop returns the seqnos up to which the node has confirmed durable writes, and a
-			// second call wouldn't return them again. So don't let this call be cancelled. Its
-			// result must end up in the stored answer, which the manager gets if it repeats the
-			// request.
+			// Don't let Stop be cancelled. It returns the seqnos up to which the node has acknowledged
+			// durable writes, and it only returns them once. They must get into the stored reply, which
+			// is what the manager receives if it repeats the request.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),
@@ -224,7 +227,8 @@ func change[T any](do func(ctx context.Context, bucket string, args T) (any, err
 	return engine.Handler{Changes: true, Do: query(do).Do}
 }
 
-// query returns a handler that decodes the arguments for do.
+// query turns a function into the handler of a read-only request. The handler decodes the request's
+// JSON arguments, and passes them to the function.
 func query[T any](do func(ctx context.Context, bucket string, args T) (any, error)) engine.Handler {
 	return engine.Handler{Do: func(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
 		var decoded T
@@ -274,9 +278,9 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 	if err := s.file.save(leader{}); err != nil {
 		return nil, err
 	}
-	// Record that the node has left, so that a handover before its next stop succeeds at once. If
-	// that can't be recorded, the only harm is that the handover waits for a manager's answer until
-	// it times out.
+	// Before a node stops, it asks the manager to move its actives away. Record that the node has
+	// left the cluster, so that this request succeeds at once. A failure here is not serious: the
+	// request then waits for a manager until it times out.
 	if err := s.Stops.SetRemoved(true); err != nil {
 		s.Log.Warn("removal_not_recorded", "err", err)
 	}

@@ -80,8 +80,8 @@ type server struct {
 	running task.Group
 	// changing is held while the leader is being changed, which may have to wait for the disk.
 	changing chan struct{}
-	// refused records which manager was last refused a session, and why, so that a repeated refusal
-	// is only logged once. It is guarded by the field changing.
+	// refused remembers the last manager that was denied a session, and the reason, so that its
+	// retries aren't logged again. Only access it while holding s.changing.
 	refused refusal
 	// unrecorded is the error returned for all changes while the current leader is not recorded on
 	// disk. Changes are refused because, if the agent restarted in that state, it would obey the
@@ -94,8 +94,8 @@ type server struct {
 	// sessionCtx ends with the leader's session, or when another manager takes over.
 	sessionCtx context.Context
 	endSession context.CancelCauseFunc
-	// directory is the revision of the last [wire.Directory], the list of the nodes' addresses,
-	// that the current leader has sent.
+	// directory is the revision of the newest list of engine addresses, a [wire.Directory], that the
+	// current leader has sent. Older lists are ignored.
 	directory uint64
 	timer     actors.Stopper
 	closed    bool
@@ -152,7 +152,8 @@ func (s *server) Close() error {
 	return s.file.close()
 }
 
-// StateSet reports to the manager that a copy's state was set. It is for [bucketworker.Options].
+// StateSet sends the manager an event that a vbucket copy's state has been set. The bucket workers
+// call it, through [bucketworker.Options].
 func (s *server) StateSet(bucket, node string, c workercmd.CopyState) {
 	s.logEvent(wire.StateSet{Bucket: bucket, Node: node, CopyState: c, At: time.Now()})
 }
@@ -165,9 +166,9 @@ func (s *server) logEvent(event any) {
 
 // Status is the state of an agent and its manager.
 type Status struct {
-	// Cluster is the UUID of the cluster that the agent belongs to, empty for none.
+	// Cluster is the UUID of the agent's cluster. It is empty if the agent doesn't belong to one.
 	Cluster string
-	// Instance is a random number for each start.
+	// Instance identifies this run of the agent. It is chosen at random at each start.
 	Instance string
 	// Silence is how long the agent has been without a manager, 0 if it has one.
 	Silence time.Duration
@@ -206,7 +207,7 @@ func (s *server) HasLeader() bool {
 	return s.leadership.session != "" && s.unrecorded.Load() == nil
 }
 
-// tick drops the session and answers if they have expired.
+// tick ends the session if it has expired, and discards the stored replies that are too old.
 func (s *server) tick() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -245,7 +246,8 @@ func (s *server) expire(now time.Time) {
 	s.dropRequests(&wire.NoSession{Session: session})
 }
 
-// dropRequests drops the leader's requests that have not been sent to a node. s.mu must be held.
+// dropRequests cancels the leading manager's requests, because its session is over. Commands that
+// the bucket workers have already sent to an engine aren't affected. s.mu must be held.
 func (s *server) dropRequests(reason error) {
 	s.endSession(reason)
 	s.Workers.Suspend()

@@ -9,10 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-// newWatch returns a health monitor for the nodes that this node replicates from. While a manager
-// leads, that manager tells the agent about unresponsive nodes, so the monitor is only active while
-// there is no manager. Without the monitor, the connections to a node that freezes or loses its
-// network would then look alive for minutes.
+// newWatch returns a health monitor for the nodes that this node replicates from. It is only active
+// while the agent has no manager, because a manager reports unresponsive nodes itself. If nobody
+// did that, the connections to a frozen or unreachable node would look alive for minutes.
 func (h *Host) newWatch() *health.Monitor {
 	return health.New(health.Options{
 		Nodes: func() []string {

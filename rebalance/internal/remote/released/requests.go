@@ -18,8 +18,8 @@ type question struct {
 	engine.Question
 	State    mcbp.VBucketState `json:"state,omitempty"`
 	Topology [][]string        `json:"topology,omitempty"`
-	// Config is the bucket's configuration in a request that creates the bucket. In a request that
-	// publishes a map, it is that map, and Epoch and Revision are the map's version.
+	// Config depends on the request. To create a bucket, it holds the bucket's configuration. To
+	// publish a map, it holds the map, whose version is in Epoch and Revision.
 	Config   []byte         `json:"config,omitempty"`
 	Epoch    int64          `json:"epoch,omitempty"`
 	Revision int64          `json:"revision,omitempty"`
@@ -57,7 +57,8 @@ type request struct {
 	do      func(ctx context.Context, at enginecmd.Engine, q question) (any, error)
 }
 
-// requests are named after the methods of engineconn.KV.
+// requests maps the name of each request to its implementation. The names are derived from the
+// methods of engineconn.KV.
 var requests = map[string]request{
 	"set_vbucket": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.SetVBucket(ctx, q.VB, q.State, q.Topology)

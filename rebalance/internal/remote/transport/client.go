@@ -76,12 +76,12 @@ type connection struct {
 	cancel context.CancelFunc
 	conn   *http.ClientConn
 	err    error
-	// refused is the agent's refusal of our certificate. With TLS 1.3 it arrives only after the
-	// handshake.
+	// refused is set if the agent has rejected our certificate. With TLS 1.3, the handshake succeeds
+	// on our side first, and the rejection only arrives afterwards.
 	refused atomic.Pointer[RefusedError]
 
-	// The field waiting counts the unanswered requests. The field retired means that no new
-	// requests are sent on this connection. Both are guarded by roundTripper.mu.
+	// c.waiting is the number of unanswered requests. c.retired is set once the connection must not
+	// be used for new requests. Both are guarded by roundTripper.mu.
 	waiting int
 	retired bool
 }
@@ -226,8 +226,9 @@ func (rt *roundTripper) open(ctx context.Context, c *connection) (net.Conn, erro
 	return &refusalWatcher{Conn: secure, node: rt.node, refused: &c.refused}, nil
 }
 
-// withLikelyCause adds a likely cause to a failed handshake: an agent without TLS sees a malformed
-// request, and closes the connection.
+// withLikelyCause adds a hint to the error of a failed TLS handshake, if it looks as if the agent
+// doesn't use TLS. Such an agent takes the handshake for a malformed request, and closes the
+// connection.
 func withLikelyCause(err error) error {
 	var broken *net.OpError
 	hungUp := errors.Is(err, io.EOF) || (errors.As(err, &broken) && broken.Op == "read" && !broken.Timeout())
@@ -241,8 +242,8 @@ func withLikelyCause(err error) error {
 // connection. It is short, because the message has either arrived already or been lost.
 const alertTimeout = 100 * time.Millisecond
 
-// refusalWatcher wraps a connection to node's agent, and records a refusal in the field refused if
-// the agent sends a TLS alert.
+// refusalWatcher wraps a TLS connection to an agent, to notice when the agent rejects our
+// certificate. If the agent sends a TLS alert, the watcher stores it as a [RefusedError].
 type refusalWatcher struct {
 	net.Conn
 	node    string
