@@ -38,7 +38,9 @@ type planFlags struct {
 	Script bool `xor:"how" help:"Update the folder, and print the plan as a shell script instead of running it."`
 }
 
-// confirm shows a plan, and fails unless the operator agrees. Call it before changing the folder.
+// confirm shows a plan, and returns an error unless the operator agrees to run it. It asks nothing
+// with --yes or --script. Call it before writing to the cluster folder, so that declining leaves
+// everything unchanged.
 func (f *planFlags) confirm(plan *deploy.Plan, s streams) error {
 	plan.Remind(f.Folder)
 	if f.Script {
@@ -63,9 +65,9 @@ func awaitYes(s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
-// prepare takes a snapshot of the folder, and then calls the function write to change the folder.
-// At the end of the command, [folderFlags.withLock] restores that snapshot, unless the plan has
-// changed a machine or was printed as a script.
+// prepare changes the cluster folder by calling the given function, after taking a snapshot that
+// can undo the change. When the command ends, [folderFlags.withLock] rolls the folder back to that
+// snapshot, unless the plan has changed a machine or was printed as a script.
 func (f *planFlags) prepare(write func() error) error {
 	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err
@@ -95,7 +97,8 @@ func (f *planFlags) execute(plan *deploy.Plan, s streams) int {
 	return exitComplete
 }
 
-// The subcommands that build a [hostChange] or a [keyChange].
+// The subcommands of "machines" that add or remove machines, or change their certificates or
+// secrets. Each one turns its flags into a [hostChange] or a [keyChange].
 type (
 	certifyFlags struct {
 		planFlags

@@ -32,7 +32,8 @@ type hostChange struct {
 	daemon   string
 }
 
-// parse reads the new machines and --addresses. Errors refer to a machine by label.
+// parse parses the arguments that describe the new machines, and the values of --addresses. The
+// first argument is what error messages call a machine's argument, such as "machine".
 func (c *hostChange) parse(label string, hosts, addresses []string) error {
 	for _, text := range hosts {
 		host, err := layout.ParseHost(text)
@@ -48,9 +49,9 @@ func (c *hostChange) parse(label string, hosts, addresses []string) error {
 			return badFlag("--addresses", printable.Text(text), err.Error())
 		}
 		c.addresses[name] = append(c.addresses[name], others...)
-		// Addresses for a machine that is not being added imply a renewal of certificates. That is
-		// so even if the folder already lists these addresses, because the machine may not have
-		// received the certificates for them yet.
+		// Giving addresses for an existing machine implies renewing the certificates, which must cover
+		// those addresses. Renew even if the cluster folder already lists the addresses, because the
+		// machine may not have received the matching certificates yet.
 		c.renew = c.renew || !slices.Contains(layout.Names(c.hosts), name)
 	}
 	return nil
@@ -75,9 +76,9 @@ func (c *hostChange) runOn(read func() (*layout.Cluster, error), s streams) int 
 	})
 }
 
-// alter handles a request that retires machines or changes the managers of an existing cluster: it
-// applies the request to cluster, and returns true. If the request only adds nodes or renews
-// certificates, alter returns false, and the caller must apply the request.
+// alter updates the description of an existing cluster if the request retires machines or changes
+// the managers, and reports whether it did. It returns false for a request that only adds nodes or
+// renews certificates, which the caller must handle itself.
 func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	if len(cluster.Hosts) == 0 {
 		return false, nil
@@ -92,7 +93,9 @@ func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	return changes, err
 }
 
-// apply writes the folders, and carries out the plan that makes the machines match them.
+// apply carries out the request. It builds a plan and has the operator confirm it. It then writes
+// the machines' new files to the cluster folder, and runs the plan to bring the machines in line
+// with those files.
 func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	if err := cluster.CheckFinished(); c.renew && err != nil {
 		return fail(err, exitUsage, s)
@@ -168,9 +171,10 @@ func warnOfAutoFailover(c *layout.Cluster, s streams) {
 	}
 }
 
-// certify decides which certificates are issued, and refuses to issue any that the machines
-// couldn't use. The argument changes is true if the request retires machines or changes the
-// managers: see [hostChange.alter].
+// certify records the machines' extra addresses, and sets c.renew if they call for new
+// certificates. It returns an error if the machines couldn't use the certificates that would be
+// issued. The last argument is the result of [hostChange.alter]: whether the request retires
+// machines or changes the managers.
 func (c *hostChange) certify(cluster *layout.Cluster, changes bool) error {
 	renew, err := cluster.SetAddresses(c.addresses)
 	if err != nil {

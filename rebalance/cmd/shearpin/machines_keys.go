@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// keyChange is a request for one step of replacing the CAs, or to replace the secrets.
+// keyChange is a request to replace the cluster's secrets, or to carry out one of the three steps
+// that replace its certificate authorities.
 type keyChange struct {
 	planFlags
 
@@ -40,8 +41,9 @@ func checkWithout(step string, without []string) error {
 	return nil
 }
 
-// replace carries out c.step, which is one step of replacing the CAs or the secrets. It prepares
-// the cluster's folder for that step, and then runs the step's plan on the machines.
+// replace carries out the requested step of replacing the certificate authorities or the secrets.
+// It updates the files in the cluster folder, and then runs a plan that applies the change on the
+// machines.
 func (c *keyChange) replace(s streams) int {
 	cluster, err := layout.Read(c.Folder)
 	switch {

@@ -27,9 +27,9 @@ func (c *machinesRecoverCommand) validate() error {
 	return c.planFlags.validate()
 }
 
-// declare reads the cluster from the folder, and returns it without the lost machines. It doesn't
-// write to the folder. The result begins is true for a new recovery, and false if an earlier
-// recovery is being repeated.
+// declare returns the cluster as it will be after the recovery: as the cluster folder describes it,
+// but without the lost machines. It doesn't write to the folder. The boolean result is true for a
+// new recovery, and false if the command repeats an earlier one.
 func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool, err error) {
 	change := hostChange{planFlags: c.planFlags}
 	if err := change.parse("machine", c.New, c.Addresses); err != nil {
@@ -55,8 +55,9 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	plan := deploy.For(cluster, c.Folder).ChangePlan()
-	// For a new recovery, run the forecast of the data loss now, even with --script. The forecast
-	// must come before the folder gets its new password, and a script would only run after that.
+	// A new recovery begins by finding out what data it would lose. That must happen before the
+	// recovery writes a new password to the cluster folder, so do it now, even with --script. The
+	// script would only run after the password has changed.
 	if begins {
 		var forecast strings.Builder
 		captured := s

@@ -141,8 +141,9 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
 }
 
-// warnOfClientProblems prints the problems that affect clients. The plan's final wait for a settled
-// cluster ignores those problems, so the operator has to be told about them.
+// warnOfClientProblems prints any reasons why newly started clients can't use the cluster. A
+// rolling restart or upgrade can succeed in spite of such problems, because its final wait ignores
+// them, so the operator has to be told.
 func warnOfClientProblems(manager managerFlags, s streams) {
 	manager.ask(s, func(ctx context.Context, api *client.Client) error { // it prints its error, but the work is done anyway
 		status, err := api.Status(ctx)
@@ -153,9 +154,11 @@ func warnOfClientProblems(manager managerFlags, s streams) {
 	})
 }
 
-// unusedSafeguards returns a note for each safeguard that is off: handovers, and the background
-// comparison of copies. The command init turns both on for a new cluster, but upgrading an existing
-// cluster doesn't.
+// unusedSafeguards returns a note for each of these features that is turned off:
+//   - handovers, which move a node's actives away before its engine stops
+//   - the background comparison of replicas with their actives
+//
+// "shearpin init" turns both on for a new cluster, but an upgrade leaves them off.
 func unusedSafeguards(s rebalance.Status) (notes []string) {
 	const where = " in each manager's cluster.yaml, and reload them. That needs release 0.9 or later."
 	if auto := s.AutoFailover; auto == nil || auto.HandOver == nil || !*auto.HandOver {
@@ -204,8 +207,8 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
 	}
 	for _, b := range status.Buckets {
-		// Build a typical chain of the balanced bucket, remove one node, and check whether durable
-		// writes would still have their majority.
+		// Find out whether durable writes can still reach a majority while one node is down. Test that
+		// on a sample chain with the bucket's number of replicas, from which one node is removed.
 		keepsMajority := insync.Durable(vbmap.Chain(members).Aligned(b.Replicas + 1).Without(members[0]))
 		switch {
 		case work.Package != "" && b.HasMinDurability():
@@ -299,15 +302,16 @@ func (c *handOverCommand) run(s streams) int {
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 
-// handedOver reports whether an earlier attempt has already taken the node out of the map. The
-// second result lists the reasons why the node's machine can't be taken down now.
+// handedOver reports whether the node is already failed over and gone from all maps, as an earlier,
+// interrupted attempt may have left it. It also returns the reasons, if any, why the node's machine
+// can't be taken down yet.
 func handedOver(status client.Status, node string) (out bool, missing []string) {
 	out = slices.Equal(failedOver(status.Members), []string{node}) &&
 		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 			return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 		})
-		// Ignore that the cluster is unbalanced. An interrupted graceful failover leaves it that
-		// way, and only the rebalance after the machine's restart repairs it.
+		// Don't wait for the cluster to be balanced. An interrupted graceful failover leaves it
+		// unbalanced, and the rebalance that fixes this only runs after the machine's restart.
 	if !out {
 		status.Buckets = slices.Clone(status.Buckets)
 		for i := range status.Buckets {

@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// These subcommands are called by a plan's script, which leaves some decisions to this program.
-// Each subcommand reads the output of a command on one of the machines from its standard input.
+// These subcommands are helpers for the shell scripts that carry out plans. A script runs a command
+// on one of the machines, and pipes the output to one of these subcommands, which makes a decision
+// based on it.
 type (
 	machinesStepCommand struct {
 		CheckNodes checkNodesCommand `cmd:"" help:"Fail if the cluster has unexpected nodes."`
@@ -34,7 +35,7 @@ type (
 	}
 )
 
-// maxAnswer bounds a machine's answer, in bytes.
+// maxAnswer limits how many bytes of a remote command's output are read from standard input.
 const maxAnswer = 64 << 20
 
 // withAnswer reads a machine's output from standard input, passes it to decide, and returns the

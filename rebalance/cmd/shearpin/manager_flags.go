@@ -36,8 +36,9 @@ type managerFlags struct {
 	typed []string
 }
 
-// setTyped records which flags were on the command line. --config overrides environment variables,
-// but conflicts with explicit flags.
+// setTyped records which flags were given on the command line rather than through environment
+// variables. The difference matters with --config: combining it with a flag such as --control is an
+// error, whereas the corresponding environment variable is simply overridden.
 func (f *managerFlags) setTyped(flags []string) { f.typed = flags }
 
 func (f *managerFlags) validate() error {
@@ -72,7 +73,8 @@ func (f *managerFlags) validate() error {
 	return nil
 }
 
-// client connects to the manager that the flags name, and adds --reason to its requests.
+// client returns a client for the manager that the flags name. The client sends the value of
+// --reason with its requests, for the manager to record.
 func (f *managerFlags) client() (*client.Client, error) {
 	api, err := f.connect()
 	if err != nil {
@@ -125,9 +127,10 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 	return connectManagers(c, local)
 }
 
-// leaderBehindSocket returns a client for the leader if refusal came from a standby's socket, and
-// that standby's configuration is in one of the usual places. Otherwise it returns nil, and the
-// refusal stands.
+// leaderBehindSocket handles the case that --control names the unix socket of a standby, which has
+// refused a request because it isn't the leader. It looks for the standby's configuration file in
+// the default locations, and uses it to connect to the leader. It returns nil if the error has
+// another cause, or if that doesn't work.
 func (f *managerFlags) leaderBehindSocket(refusal error) *client.Client {
 	if p, ok := errors.AsType[*client.Problem](refusal); !ok || p.Code != client.CodeNotLeader ||
 		p.Obstacle == client.ObstacleRetired || f.Config != "" {
@@ -145,7 +148,8 @@ func (f *managerFlags) leaderBehindSocket(refusal error) *client.Client {
 	return nil
 }
 
-// anyRefusal reports whether one of the managers that were asked has refused in a certain way.
+// anyRefusal reports whether err contains a manager's refusal that satisfies the given predicate.
+// If several managers were asked, err may join the errors of all of them.
 func anyRefusal(err error, fits func(*client.Problem) bool) bool {
 	answers := []error{err}
 	var joined interface{ Unwrap() []error }
@@ -164,8 +168,9 @@ func isSameFile(a, b string) bool {
 	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }
 
-// connectManagers connects to the leader. The candidates are the managers that c lists, and the
-// clients passed as arguments.
+// connectManagers returns a client that sends its requests to whichever manager is the leader. It
+// looks for the leader among the clients that are passed in, and the managers that the
+// configuration lists.
 func connectManagers(c *config.Config, all ...*client.Client) (*client.Client, error) {
 	token, err := c.Token()
 	if err != nil {
@@ -268,8 +273,9 @@ func (f *managerFlags) status(err error, s streams) int {
 	return reportError(err, exitFailed, f.JSON, s)
 }
 
-// withFolderAdvice adds advice to err if the command has used a cluster folder, and the managers'
-// refusals show that this folder is outdated.
+// withFolderAdvice appends a hint to update the cluster folder if that folder, from which the
+// command took its list of managers, is out of date. The sign is that a manager's refusal in err
+// names a leader that the folder doesn't list, or says that the manager was retired.
 func (f *managerFlags) withFolderAdvice(err error) error {
 	at := f.choice()
 	if at.folder == "" {

@@ -26,14 +26,16 @@ type nodesCommand struct {
 	Retire nodesRetireCommand `cmd:"" help:"Remove nodes: rebalance them out if they are up, or fail them over if they have been down for 10 s. It is safe to repeat."`
 }
 
-// changedMember is a node after a command, and whether the command has changed it.
+// changedMember is the output of a command that may change a node: the node's new settings, and
+// whether they differ from the old ones.
 type changedMember struct {
 	rebalance.Member
 
 	Changed bool `json:"changed"`
 }
 
-// changedSince compares a node with the members from before a command.
+// changedSince returns a command's output for a node. It detects a change by comparing the node
+// with the list of members that was fetched before the command ran.
 func changedSince(before []rebalance.Member, now rebalance.Member) changedMember {
 	return changedMember{now, !slices.Contains(before, now)}
 }
@@ -107,9 +109,11 @@ func (c *nodesAddCommand) run(s streams) int {
 	})
 }
 
-// add adds the node. If the node already exists, the manager refuses the request unless all
-// settings match, even those that the command line omits. That is too strict for --if-not-exists.
-// So with that flag, add handles a refusal by comparing only the settings that were given.
+// add adds the node to the cluster, and reports whether it was already a member.
+//
+// The manager only accepts an existing node if all of its settings match the request, including
+// those that the command line omits. With --if-not-exists, omitted settings shouldn't matter. So
+// after a refusal, add itself compares just the settings that were given.
 func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member rebalance.Member, existed bool, err error) {
 	find := func() (rebalance.Member, bool) {
 		members, _ := api.Nodes(ctx) // if this fails, the manager's answer to the request counts
@@ -140,8 +144,9 @@ func mayBeStarting(node rebalance.NodeStatus) bool {
 		(node.Problem == rebalance.NodeRefused || node.Problem == rebalance.NodeNoAgent || node.Problem == rebalance.NodeWarmingUp)
 }
 
-// awaitContact returns the last known status of the new node, once it is up, is down for a reason
-// that waiting won't cure, or the time is over.
+// awaitContact waits for the manager to reach the new node, and returns the node's last known
+// status. It stops waiting after firstContactTimeout, or as soon as the node is down for a reason
+// other than that it may still be starting.
 func (c *nodesAddCommand) awaitContact(ctx context.Context, api *client.Client) (last rebalance.NodeStatus) {
 	ctx, cancel := context.WithTimeout(ctx, firstContactTimeout)
 	defer cancel()

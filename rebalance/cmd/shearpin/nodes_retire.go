@@ -26,12 +26,14 @@ func (c *nodesRetireCommand) validate() error {
 	return cmp.Or(checkPositive("--timeout", c.Timeout), c.managerFlags.validate())
 }
 
-// minDowntime is how long a node must have been down before it is retired by a failover. A node
-// that is only restarting gets this long to come back, and is then rebalanced out instead.
+// minDowntime is how long a node must have been down before "nodes retire" fails it over. This
+// gives a node that is merely restarting time to come back, so that it can be removed by a
+// rebalance instead.
 const minDowntime = 10 * time.Second
 
-// retirement is the next step in retiring nodes. At most one field is set, and none when the nodes
-// are gone.
+// retirement says what to do next in order to retire nodes: wait for the listed reasons to go away,
+// fail nodes over, remove failed-over nodes, or empty running nodes with a rebalance. At most one
+// field is set. If none is, the nodes have all left the cluster.
 type retirement struct {
 	waitFor, failOver, remove, empty []string
 }
@@ -98,13 +100,13 @@ func (c *nodesRetireCommand) check(s streams) int {
 		return reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
-	// Give ctx a second more than the timeout of the waitCommand below. The waitCommand then times
-	// out first, and reports why the nodes could not be retired.
+	// Let the wait below time out a second before ctx does. Its error says why the nodes can't be
+	// retired, whereas that of ctx wouldn't.
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second)
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
-		// Pretend that the nodes have already been down for minDowntime. This is only a check, so
-		// unlike a real failover it needn't wait to see whether a node is just restarting.
+		// A real retirement waits for minDowntime in case a node is only restarting. A check needn't,
+		// so pass a time at which that wait is over.
 		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime))
 		var err error
 		if next.failOver != nil {
@@ -133,8 +135,8 @@ func hasLostVBuckets(status client.Status) bool {
 	})
 }
 
-// isOvertaken reports whether a step was refused because another command has acted since the status
-// was read.
+// isOvertaken reports whether the manager refused a step of the retirement because something else
+// changed the cluster after we read its status, for example by starting a rebalance.
 func isOvertaken(err error) bool {
 	return hasCode(err, client.CodeRunning) || hasCode(err, client.CodeFailover) || hasCode(err, client.CodeUnknownNode)
 }

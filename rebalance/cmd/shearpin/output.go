@@ -63,9 +63,9 @@ func (s streams) outputError() error {
 	return o.err
 }
 
-// exitStatus returns the status with which a command exits. If the command's output could not be
-// written in full, exitStatus returns a failure, and tells the user whether the command has made
-// its change.
+// exitStatus returns the process's exit status, given the command's own status. The two only differ
+// if some of the output could not be written, which counts as a failure. exitStatus then also
+// prints an error that says whether the command's change to the cluster was made all the same.
 func (s streams) exitStatus(status int, e effect) int {
 	err := s.outputError()
 	if err == nil {
@@ -81,12 +81,14 @@ func (s streams) exitStatus(status int, e effect) int {
 	return fail(fmt.Errorf("the output could not be written: %w. %s", err, outcome), max(status, exitFailed), s)
 }
 
-// outliveReaders turns a write to a closed pipe into an ordinary error, for the rest of the
-// process. Unlike signal.Ignore, it doesn't affect the programs that this process starts.
+// outliveReaders keeps SIGPIPE from killing the process if the reader of its output exits. From
+// then on, a write to a closed pipe just returns an error. It avoids signal.Ignore, because child
+// processes would inherit that setting.
 func outliveReaders() { signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) }
 
-// printResult prints the result of a command, as JSON or with show. It names the cluster if the
-// command deletes or overwrites data.
+// printResult prints the result of a command, either as JSON or by calling the given function. For
+// a command that deletes or overwrites data, s.cluster is set, and the output also says which
+// cluster was affected.
 func printResult[T any](s streams, asJSON bool, result T, show func(*console.Console, T)) {
 	switch {
 	case asJSON && s.cluster != nil:
@@ -115,7 +117,8 @@ func printJSON(w io.Writer, v any) {
 	fmt.Fprintln(w, printable.JSON(line))
 }
 
-// withField is encoded like object, with one more field at the end.
+// withField adds a field to the JSON encoding of an object. The name and value appear after the
+// object's own fields.
 type withField struct {
 	object any
 	name   string

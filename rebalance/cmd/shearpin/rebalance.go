@@ -165,8 +165,8 @@ func (f *managerFlags) follow(start func(*client.Client, context.Context) (clien
 	return status
 }
 
-// advise prints advice about nodes that are down, because a rebalance cannot move
-// vbuckets off them.
+// advise prints what to do about any nodes that are down. It is called after a failed rebalance,
+// because a rebalance can't move vbuckets off such nodes.
 func (f *managerFlags) advise(api *client.Client, s streams) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()

@@ -22,10 +22,13 @@ import (
 // probeTimeout is the timeout for asking a running manager which cluster it manages.
 const probeTimeout = 5 * time.Second
 
-// checkNoManager fails if the configuration's manager is running, because working without it or
-// creating another store would result in two managers. Being able to open the store doesn't prove
-// that no manager runs, because the store file may have been moved. A store in etcd can't be moved
-// like that, and with etcd the running manager may also be a standby.
+// checkNoManager returns an error if the manager that this configuration describes is running.
+// Commands that open the store directly or create a new one call it, so that the cluster doesn't
+// end up with two managers. The store's lock isn't enough for that, because the store file may have
+// been moved while the manager has it open.
+//
+// With etcd, there is no check. That store can't be moved, and the running manager may be just a
+// standby.
 func checkNoManager(file *config.Config) error {
 	if file.Etcd != nil {
 		return nil

@@ -95,7 +95,8 @@ func (s streams) queued(logging config.Log) (_ streams, flush func()) {
 	}
 }
 
-// textLog is the log format of engines.
+// textLog configures plain text logging. The commands that run a KV engine always log in this
+// format.
 var textLog = config.Log{Format: config.FormatText}
 
 // reportCheck prints the result of --check, and returns the exit status.
@@ -167,8 +168,8 @@ func closeWithin(limit time.Duration, what string, end func(context.Context) err
 	}
 }
 
-// announce prints a startup message, the argument up, as one line of JSON. If file is not empty, it
-// also writes the message to that file.
+// announce prints a startup message as one line of JSON. If a file is given, it also writes the
+// message there.
 func announce(up any, file string, s streams) error {
 	printJSON(s.out, up)
 	if file == "" {

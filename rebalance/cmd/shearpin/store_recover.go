@@ -85,8 +85,12 @@ func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
 	return errors.Join(recovery.Run(ctx, options, old, c.Survivors), options.Store.Close())
 }
 
-// oldStore returns the best copy of the store that this machine has, which may be an empty one.
-// nightly is the pattern of the nightly backups.
+// oldStore returns the best copy of the cluster's store that is available on this machine. That is
+// the first of these that applies:
+//   - the file given with --backup
+//   - the data of the surviving etcd member, if it is readable
+//   - the newest nightly backup that matches the given glob pattern
+//   - an empty store
 func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly string, s streams) (store.Store, error) {
 	path := c.Backup
 	if path == "" {

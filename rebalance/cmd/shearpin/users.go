@@ -64,8 +64,8 @@ type passwordFlags struct {
 	From string `name:"password-file" placeholder:"FILE" help:"The file with the password. Default: a random password, which is printed once."`
 }
 
-// changedUsers is the answer to a change. Generated is the password if the command has
-// generated one.
+// changedUsers is the output of a command that changes a user. If the command made up a password,
+// Generated contains it.
 type changedUsers struct {
 	cluster.Users
 
@@ -115,9 +115,9 @@ func (f *userFlags) findIn(all cluster.Users) (cluster.User, bool) {
 	return all.Users[i], true
 }
 
-// edit sends a change of a user to the manager, and sets f.unchanged if the change has made no
-// difference. Setting a password that replaces all others always counts as a change, because the
-// manager doesn't say whether that password differs from the old one.
+// edit asks the manager to edit a user, and sets f.unchanged if the edit made no difference.
+// Setting a password without keeping the old one always counts as a difference, because the manager
+// doesn't reveal whether the two are the same.
 func (f *userFlags) edit(ctx context.Context, api *client.Client, edit cluster.UserEdit) (cluster.Users, error) {
 	before, _ := api.Users(ctx) // if this fails, the edit counts as a change
 	after, err := api.EditUser(ctx, f.Name, edit)
@@ -129,7 +129,8 @@ func (f *userFlags) edit(ctx context.Context, api *client.Client, edit cluster.U
 	return after, err
 }
 
-// withPassword sends a change that needs a new password.
+// withPassword runs a command that sets a user's password. It reads the password from
+// --password-file, or else generates one, and passes it to the function that sends the request.
 func (f *userFlags) withPassword(
 	p passwordFlags, s streams, send func(context.Context, *client.Client, string) (cluster.Users, error),
 ) int {

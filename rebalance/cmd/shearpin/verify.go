@@ -65,7 +65,8 @@ func (c *verifyCommand) run(s streams) int {
 	return status
 }
 
-// verifyAtOnce limits the vbuckets of a follow-up request, because they have to fit into its URL.
+// verifyAtOnce is the most vbuckets that the command names in one request when it continues a
+// comparison that timed out. The list has to fit into the request's URL.
 const verifyAtOnce = 1024
 
 // verify compares the replicas. If the manager runs out of time, verify sends follow-up requests

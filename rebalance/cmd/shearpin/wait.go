@@ -35,11 +35,11 @@ type waitCommand struct {
 	IgnoreClients    bool   `hidden:"" help:"Don't wait until new clients can work."`
 	Turn             string `hidden:"" placeholder:"NODE" help:"Don't wait for the problems that a restart of this node may cure."`
 
-	// The field named "also" is a hook for other commands that wait. It returns additional unmet
-	// conditions.
+	// Other commands that reuse waitCommand can set this function to wait for conditions of their
+	// own. It returns those that are not met yet.
 	also func(client.Status) []string
-	// hasTimedOut lets other commands that wait distinguish a timeout from an
-	// interruption or a refusal.
+	// hasTimedOut is set if the wait failed by timing out, rather than by being interrupted or
+	// refused. It is for other commands that reuse waitCommand.
 	hasTimedOut bool
 }
 
@@ -50,7 +50,7 @@ func (c *waitCommand) validate() error {
 	return cmp.Or(checkPositive("--timeout", c.Timeout), c.managerFlags.validate())
 }
 
-// waitResult is the result as JSON.
+// waitResult is what the wait command prints with --json.
 type waitResult struct {
 	Done bool `json:"done"`
 	// Missing lists the conditions that were not met in time.
@@ -154,10 +154,9 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// Normally only critical findings make the cluster unhealthy. Warnings mustn't, because
-			// a rolling upgrade waits for a healthy cluster while one manager is down. The
-			// exception is the time before the leader's first check of etcd, in which every finding
-			// keeps the command waiting.
+			// Only critical findings about the managers make the cluster unhealthy. Warnings don't,
+			// because a rolling upgrade waits for a healthy cluster while one manager is down. But until
+			// the leader has checked etcd for the first time, keep waiting on any finding.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -182,10 +181,10 @@ func (c *waitCommand) poll(
 		}
 	}
 	if c.Settled {
-		// Ignore a stalled disk on the node that is about to be restarted. That is only safe if the
-		// node hands its vbuckets over before the restart. A restart in place has no handover, but
-		// it is still safe: it also waits with --healthy, and that condition does notice the
-		// stalled disk.
+		// During a rolling restart, don't wait for the next node's disk if that has stalled. The
+		// changes that are only in the node's memory are safe as long as it moves its vbuckets to other
+		// nodes before it restarts. A restart that doesn't move them also uses --healthy, which does
+		// wait for the disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {
@@ -194,8 +193,9 @@ func (c *waitCommand) poll(
 	return status, append(missing, unservedBuckets(status, c.Buckets)...), nil
 }
 
-// The library evaluates the conditions on the cluster. The functions below add conditions that only
-// the command knows about: those on the other managers, and on the buckets in the configuration.
+// Package rebalance decides whether the cluster is healthy, balanced or settled. The functions
+// below add the checks that it can't make: whether the other managers are working, and whether the
+// configured buckets exist.
 
 // whyUnsettled returns the reasons why it is not yet safe to take a machine out of service.
 func whyUnsettled(status client.Status) []string {

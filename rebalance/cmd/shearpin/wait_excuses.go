@@ -18,10 +18,12 @@ import (
 // very cure for a problem that keeps the cluster from settling. The functions in this file remove
 // such problems from a status, so that the wait ignores them.
 
-// ignoringFullCaches returns the status without the problems of cache buckets that are out of
-// memory, including the replicas that lag as a result. Under release 0.7, tombstones fill a cache
-// until Shearpin is upgraded, so the upgrade must not wait for that problem to go away. Ignoring it
-// is safe, because an upgrade restarts no engine.
+// ignoringFullCaches returns a copy of the status that omits the problems of cache buckets that are
+// out of memory, including the replica lag that this causes.
+//
+// An upgrade must not wait for these problems to go away. Under release 0.7, a cache fills up with
+// tombstones, and only the upgrade cures that. Ignoring them is safe, because an upgrade restarts
+// no engine.
 func ignoringFullCaches(status client.Status) client.Status {
 	status.Nodes, status.Buckets = slices.Clone(status.Nodes), slices.Clone(status.Buckets)
 	isCache := func(b *rebalance.BucketStatus) bool { return b.Eviction == rebalance.AutoDelete }
@@ -44,8 +46,8 @@ func ignoringFullCaches(status client.Status) client.Status {
 	return status
 }
 
-// outOfMemoryOn returns the buckets that lack memory on a node, if that is the only reason why the
-// node is full. The results point into the argument buckets.
+// outOfMemoryOn returns pointers to the buckets that have run out of memory on a node. It returns
+// nil if the node isn't reported as full, or if it is full for any other reason, such as its disk.
 func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) (full []*rebalance.BucketStatus) {
 	if node.Problem != rebalance.NodeFull {
 		return nil
@@ -58,7 +60,8 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 	if len(full) > 0 {
 		return full
 	}
-	// A manager before 1.3 only names the buckets in the node's reason.
+	// Managers before 1.3 don't set OutOfMemory, so look for the buckets' names in the text that
+	// explains why the node is full.
 	for reason := range strings.SplitSeq(node.Reason, "; ") {
 		i := slices.IndexFunc(buckets, func(b rebalance.BucketStatus) bool {
 			return strings.HasPrefix(reason, fmt.Sprintf("bucket %q ", b.Name)) && strings.HasSuffix(reason, " memory")
@@ -71,17 +74,16 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 	return full
 }
 
-// forTurn returns the status without the client problems that shouldn't delay the given node's turn
-// in a rolling restart or upgrade.
+// forTurn prepares the status for deciding whether a rolling restart or upgrade may go on to the
+// given node. From ClientProblems, the reasons why new clients can't use the cluster, it removes
+// those that shouldn't hold the node up:
+//   - The node's own problems, because restarting it may cure them.
+//   - Problems of the same kind on other nodes, as when a machine asks for permission to reboot.
+//     Bad certificates on other engines are kept, though: see [checkCertificates].
+//   - Problems of the management port, which have nothing to do with the node.
 //
-// The node's own problems are ignored, because its restart may cure them. Problems of the same kind
-// on other nodes are ignored too, as they are when a machine asks for permission to reboot.
-// Problems of other kinds still cause a delay. So if a restart locks clients out of a node, the
-// rolling restart stops after that first node.
-//
-// There are two exceptions. Problems of the management port are always ignored, because they don't
-// depend on the node. Certificate problems of other engines are never ignored: see
-// [checkCertificates].
+// All other problems remain. So if restarting one node locks clients out of it, the rolling restart
+// doesn't go on to the next.
 func forTurn(status client.Status, node string) client.Status {
 	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
 	all := status.ClientProblems
@@ -130,13 +132,13 @@ func notPersisting(status client.Status) (nodes []string) {
 	return nodes
 }
 
-// checkCertificates refuses a rolling restart or upgrade while an engine has a bad certificate,
-// because replication would stop. Replications verify the engines' certificates, just as clients
-// do. So with a bad certificate, a replication only keeps working until it has to reconnect, and
-// every restart of an engine or an agent makes it reconnect.
+// checkCertificates refuses a rolling restart or upgrade while an engine has a bad certificate.
+// Replication verifies that certificate whenever it connects, and restarting any engine or agent
+// makes it reconnect. Replication would therefore stop.
 //
-// There is an exception if only one engine has the problem, and the restart includes an operator's
-// command or a reboot. That node goes first, and the command or the reboot may fix its certificate.
+// It allows the restart if only one engine is affected, and the restart reboots each machine or
+// runs a command of the operator's on it. The affected node then goes first, and the reboot or
+// command may fix its certificate.
 func checkCertificates(status client.Status, work deploy.Rolling) error {
 	var nodes []string
 	for _, p := range status.ClientProblems {

@@ -71,7 +71,8 @@ func StalledTakeover(from, to string) Advice {
 		"If the takeover times out, the rebalance fails and the janitor repairs the vbucket", from, to)}
 }
 
-// NoAnswer is the alternative to [Silent], if other nodes have copies.
+// NoAnswer advises failing over nodes that don't respond. It is offered after [Silent], which
+// advises bringing them back, if other nodes have copies that can take over.
 func NoAnswer(nodes []string) Advice {
 	return Advice{"Or, if that takes too long, fail over to other copies", failover(nodes)}
 }
@@ -80,8 +81,8 @@ func failover(nodes []string) string { return command("failover", nodes...) }
 
 // Automatic failover.
 
-// NodesDownWatched replaces [NodesDown] while automatic failover is on and has not refused to fail
-// the nodes over.
+// NodesDownWatched is the advice for nodes that are down, if automatic failover is on and hasn't
+// refused to fail them over. Otherwise [NodesDown] applies.
 func NodesDownWatched(nodes []string) Advice {
 	return Advice{
 		"Start " + And(nodes) +
@@ -99,8 +100,8 @@ func NoFailoversLeft() Advice {
 	return Advice{"Allow more automatic failovers", command("auto-failover reset")}
 }
 
-// Healed is for a cluster whose nodes have been failed over automatically. nodes are those that
-// have not been added back or removed since.
+// Healed is the advice after an automatic failover. The argument lists the nodes that are still
+// failed over, having been neither added back nor removed.
 func Healed(nodes []string) Advice {
 	if len(nodes) == 0 {
 		return Advice{"Run a rebalance, which also resets the automatic failover count", command("rebalance")}
@@ -128,7 +129,8 @@ func Conflict(bucket string, vb uint16, kept string, seqno uint64) Advice {
 	}
 }
 
-// Incomplete is for a vbucket none of whose copies is known to have received a complete snapshot.
+// Incomplete is the advice for a vbucket whose copies may all lack documents, because none is known
+// to have received a complete DCP snapshot.
 func Incomplete(bucket string, vb uint16, node string) Advice {
 	return Advice{
 		"Unless you can start a node with the files of a complete copy, go on with the copy on " + node + ", which may lack any document",
@@ -136,8 +138,8 @@ func Incomplete(bucket string, vb uint16, node string) Advice {
 	}
 }
 
-// Diverged is for a node with copies that no chain needs, but that have data which the
-// actives lack.
+// Diverged advises discarding a node's diverged copies. These copies are no longer needed by any
+// chain, but contain changes that their actives lack.
 func Diverged(node string) Advice {
 	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}
 }
@@ -147,8 +149,9 @@ func Saved(folder string) Advice {
 	return Advice{"To see the saved changes, run this on that machine", command("backup show", folder)}
 }
 
-// DivergedHasMore is offered as an alternative to [Diverged]. It applies if a diverged copy on the
-// node has more changes that its active lacks than the active has changes that the copy lacks.
+// DivergedHasMore advises promoting a node's diverged copies, instead of discarding them as
+// [Diverged] does. It is offered if that would lose less for some vbucket: the copy has more
+// changes of its own than the current active has.
 func DivergedHasMore(bucket, node string) Advice {
 	return Advice{
 		"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation",
@@ -156,7 +159,8 @@ func DivergedHasMore(bucket, node string) Advice {
 	}
 }
 
-// DivergedVBucket is the alternative to [Diverged] for one vbucket.
+// DivergedVBucket advises promoting a node's diverged copy of one vbucket, instead of discarding it
+// as [Diverged] does.
 func DivergedVBucket(bucket string, vb uint16, node string) Advice {
 	return Advice{
 		"Make this copy active; clients lose the changes that only the current active has",
@@ -169,8 +173,9 @@ func Lost(failedOver string) Advice {
 	return Advice{"Add back a node that was failed over and may have the lost data", command("add-back", failedOver)}
 }
 
-// GiveUp advises accepting the loss of vbuckets that have no data left. It is the alternative to
-// [Lost], which tries to get the data back from a failed-over node.
+// GiveUp advises accepting that some vbuckets have lost all their data, so that they can be
+// recreated empty. The alternative is [Lost], which advises getting the data back from a
+// failed-over node.
 func GiveUp(failedOver string) Advice {
 	return Advice{
 		"Or accept the loss: the next rebalance recreates the lost vbuckets empty; except for a cache, first remove the failed-over nodes",
@@ -197,8 +202,9 @@ func Emptied(bucket string, ranges []string) Advice {
 	}
 }
 
-// Restoring is the advice for an unfinished "backup restore-cluster". The arguments uuid and folder
-// are that command's cluster and backup folder. If folder is empty, the advice has a placeholder.
+// Restoring advises repeating a "backup restore-cluster" command that hasn't finished. The
+// arguments are that command's backup folder and the UUID given as --cluster. If the folder is
+// unknown, pass "" to get a placeholder.
 func Restoring(folder, uuid string) Advice {
 	return Advice{
 		"Unless it is still running, repeat it on the machine that has the backups",
@@ -214,8 +220,8 @@ func QuotaForRestore(bucket string, bytes int64) Advice {
 	}
 }
 
-// OtherDirectory is for engines that keep a bucket in a different directory from the one recorded
-// in the store.
+// OtherDirectory is the advice for a bucket whose data directory on some engines differs from the
+// directory that the manager's store records.
 func OtherDirectory(bucket string) Advice {
 	return Advice{
 		"Don't restart any engine. Adopt the directory that most nodes use, and replace any node that still differs",
@@ -223,7 +229,7 @@ func OtherDirectory(bucket string) Advice {
 	}
 }
 
-// Wrong is for problems that the janitor repairs.
+// Wrong is the advice for a problem that needs no action, because the janitor will repair it.
 func Wrong() Advice {
 	return Advice{"The janitor will repair this automatically. To run it now", command("janitor")}
 }
@@ -254,12 +260,13 @@ func UnfinishedReplacement() Advice {
 	}
 }
 
-// UnfinishedRestart is the advice for an unfinished rolling restart that was started with the given
-// flags. The argument out is the node that the restart has taken out of service, or "".
+// UnfinishedRestart advises continuing a rolling restart by repeating its command, with the flags
+// that it was started with. The first argument is the node that the restart has taken out of
+// service, or "".
 //
-// If the flags include --run, the advice can't give the full command, because the value of --run is
-// only stored on the machines. It then recommends "machines restart" without flags, which fetches
-// that value and shows the full command.
+// If the flags include --run, the full command isn't known here, because only the machines store
+// the value of --run. The advice is then to run "machines restart" without flags, which fetches
+// that value and prints the full command.
 func UnfinishedRestart(out string, flags ...string) Advice {
 	text := "A rolling restart is unfinished"
 	if out != "" {
@@ -272,10 +279,13 @@ func UnfinishedRestart(out string, flags ...string) Advice {
 	return Advice{text + ". If it was interrupted, continue it", command("machines restart", flags...)}
 }
 
-// RebuildFirst is shown before [TooFewReplicas] if durable writes are failing, and a new node may
-// replace a lost one. An ordinary rebalance would build all missing replicas on the new node, whose
-// disk would have to write them alone. Rebuilding them on the surviving nodes first brings durable
-// writes back sooner.
+// RebuildFirst advises rebuilding missing replicas on the surviving nodes, before a new node that
+// replaces a lost one gets any data. It is shown ahead of [TooFewReplicas] while durable writes are
+// failing.
+//
+// An ordinary rebalance would build all of those replicas on the new node, so a single disk would
+// have to write them. Spreading the work over the surviving nodes brings durable writes back
+// sooner.
 func RebuildFirst() Advice {
 	return Advice{
 		"To get durable writes back sooner, rebuild the replicas on the surviving nodes before a new node gets data",
@@ -309,8 +319,9 @@ func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} 
 // Unfinished is for a rebalance that ended early.
 func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
 
-// Leaving is for nodes that a rebalance has failed to take out. keep is the list for --keep, or nil
-// to pass nodes to --remove instead. An empty buckets means all buckets.
+// Leaving advises repeating a rebalance that failed before it had removed the given nodes. The
+// command lists them with --remove, or, if the second argument isn't nil, lists the nodes that stay
+// with --keep. If no buckets are given, it covers all buckets.
 func Leaving(nodes, keep, buckets []string) Advice {
 	args := []string{"--remove", strings.Join(nodes, ",")}
 	if keep != nil {
@@ -322,9 +333,12 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
-// FullDiskHandover is for a node that can't request a handover, because its disk has no room to
-// record the request. The advice is shown on that node's machine, which may have no access to the
-// managers, so it says where to enter the command.
+// FullDiskHandover is the advice for a node that can't ask for its actives to be moved away before
+// it stops, because its disk is too full to record the request. It recommends a graceful failover
+// instead.
+//
+// The advice is printed on the node's own machine, which may have no access to the managers, so it
+// also says where to run the command.
 func FullDiskHandover(node string) Advice {
 	return Advice{
 		"Once all other machines are up, take the node out. Enter this where you manage the cluster, beside the folder that init wrote",
@@ -348,7 +362,8 @@ func FullDiskReturn(node string) Advice {
 	}
 }
 
-// StoppedFailover is for nodes whose graceful failover had to make way for a handover.
+// StoppedFailover is the advice for nodes whose graceful failover was stopped to let a handover
+// run. A handover moves a node's actives away because its engine is about to stop.
 func StoppedFailover(nodes []string) Advice {
 	text := "A handover has stopped the graceful failover of " + And(nodes) + ". Cancel it with a rebalance, or continue it"
 	return Advice{text, command("failover --graceful", nodes...)}
@@ -373,9 +388,12 @@ func StoreUnconfirmed(bucket string, nodes []string) Advice {
 		bucket, "--without", strings.Join(nodes, ","))}
 }
 
-// Exchanged is the advice for nodes whose KV engines have swapped addresses. It is enough to
-// correct the addresses; there is no need to recover the maps with "buckets adopt". addrs maps node
-// names to their current addresses, and an empty address becomes a placeholder.
+// Exchanged is the advice for nodes whose KV engines have swapped addresses with each other. It
+// recommends correcting the addresses, which is enough: the maps needn't be recovered with "buckets
+// adopt".
+//
+// The argument gives each node's current address by name. An empty address becomes a placeholder in
+// the command.
 func Exchanged(addrs map[string]string) Advice {
 	line := command("nodes edit")
 	for _, name := range slices.Sorted(maps.Keys(addrs)) {
@@ -388,8 +406,8 @@ func Exchanged(addrs map[string]string) Advice {
 	return Advice{"Enter the current addresses of the nodes", line}
 }
 
-// NodeTaken is for a node that belongs to another cluster, or to this one before its
-// store was lost.
+// NodeTaken is the advice for a node that says it belongs to another cluster. That may be true, or
+// this manager may have lost its store, and with it the cluster's identity.
 func NodeTaken() Advice {
 	return Advice{"If this manager has lost its store, recover the maps from the nodes", command("buckets adopt") + " BUCKET"}
 }
@@ -399,7 +417,8 @@ func BucketTaken(bucket string) Advice {
 	return Advice{"If this manager has lost its store, recover the map from the nodes", command("buckets adopt", bucket, "--standalone")}
 }
 
-// Replaced is for a manager that has stopped because the agents follow another one.
+// Replaced is the advice for a manager that has stopped because the nodes' agents take their
+// commands from another manager.
 func Replaced() Advice {
 	return Advice{
 		"If no other manager is running, this store is out of date. Recover the maps from the nodes",
@@ -409,7 +428,8 @@ func Replaced() Advice {
 
 // Members.
 
-// UnknownAddr is for a map that names a node which is not a member.
+// UnknownAddr is the advice for a vbucket map, recovered from the nodes, that contains an address
+// which belongs to none of the cluster's members.
 func UnknownAddr(addr string) Advice {
 	return Advice{"Add the node to the configuration, or run", command("nodes add") + " NAME=" + Word(addr)}
 }
@@ -450,8 +470,9 @@ func KeepQuota(bucket string, bytes uint64) Advice {
 	}
 }
 
-// ChooseSetting is the advice for a bucket setting that has no value in the store yet. The operator
-// must choose one if the engines disagree about the value, or some of them don't report it.
+// ChooseSetting advises choosing a value for a bucket setting that the manager's store doesn't
+// record yet. The operator has to choose if the engines report different values, or if some report
+// none.
 func ChooseSetting(bucket, key, example string) Advice {
 	return Advice{"Choose the value before an engine restarts, for example", SettingDiffers("buckets", bucket, key, example).Command}
 }
@@ -461,7 +482,8 @@ func FailedOver(node string) Advice {
 	return Advice{"Bring " + node + " back, then rebalance", command("add-back", node)}
 }
 
-// Full is for a node that has vbuckets, and takes no more data.
+// Full is the advice for a node that holds vbuckets, but can't accept more data because it has run
+// out of memory, or its disk is full or failing.
 func Full(node string) Advice {
 	return Advice{Text: "Make room on " + node + ": free up or repair its disk, or raise the quota of a bucket that has used up its memory"}
 }
@@ -494,7 +516,8 @@ func EtcdFull() Advice {
 	return Advice{Text: "To make room in etcd, run this in /etc/shearpin on a manager's machine", Command: "shearpin etcd compact"}
 }
 
-// EtcdUnlisted is for members of etcd that are not among a manager's endpoints.
+// EtcdUnlisted is the advice for an etcd that has more members than the manager's setting
+// etcd.endpoints lists.
 func EtcdUnlisted() Advice {
 	return Advice{
 		"Unless a machine is being replaced, list the others, or remove them in /etc/shearpin on a manager's machine",
@@ -502,9 +525,9 @@ func EtcdUnlisted() Advice {
 	}
 }
 
-// ScriptNotRun is the advice for a cluster folder that was changed when a plan was printed as a
-// script. It says how to undo that change, and only applies while the script has not changed any
-// machine.
+// ScriptNotRun says how to undo a command that was run with --script. Such a command changes the
+// cluster folder at once, but leaves the machines to the script. The advice only applies as long as
+// the script hasn't changed any machine.
 func ScriptNotRun(folder string) Advice {
 	return Advice{
 		"The folder was prepared for a script that has not changed a machine yet. To undo that",

@@ -50,7 +50,8 @@ func NotPersisting(node string) Advice {
 	}
 }
 
-// NotPersistingOnlyCopies replaces [NotPersisting] if some of the node's vbuckets have no replica.
+// NotPersistingOnlyCopies is the advice for an engine that has stopped writing to disk, if some of
+// its vbuckets have no replica. It is used instead of [NotPersisting].
 func NotPersistingOnlyCopies(node string) Advice {
 	return Advice{
 		"The latest changes on " + node + " are only in its memory, and some have no replica, so don't restart its engine yet. " +
@@ -59,7 +60,8 @@ func NotPersistingOnlyCopies(node string) Advice {
 	}
 }
 
-// NotPersistingHandedOver replaces [NotPersisting] once the node is in no bucket's map any more.
+// NotPersistingHandedOver is the advice for an engine that has stopped writing to disk, once all of
+// its vbuckets have moved to other nodes. It is used instead of [NotPersisting].
 func NotPersistingHandedOver(node string) Advice {
 	return Advice{Text: "No bucket depends on " + node + " any more, so restart its engine now. " +
 		"First look in the engine's log for why it stopped writing, and repair the disk if that was the cause"}

@@ -12,13 +12,14 @@ func SaveConflictingCollections(bucket string) Advice {
 	}
 }
 
-// OmittedCollection is for a backup without a collection that only some nodes have.
+// OmittedCollection is the advice for a collection that a backup has left out because only some of
+// the nodes have it.
 func OmittedCollection(bucket string) Advice {
 	return Advice{"If nobody has deleted it, save it to a new folder", SaveConflictingCollections(bucket).Command}
 }
 
-// DropConflictingCollection is for a scope or a collection that conflicts with another one. version
-// has the form NAME@ID.
+// DropConflictingCollection advises resolving a conflict between two scopes or collections by
+// deleting one and keeping the other. Both are given in the form NAME@ID, the one to delete first.
 func DropConflictingCollection(bucket, version, other string) Advice {
 	return Advice{
 		"To keep " + other + ", delete " + version + " with its documents, and restart the applications that use either",
@@ -26,9 +27,9 @@ func DropConflictingCollection(bucket, version, other string) Advice {
 	}
 }
 
-// DropBothCollections is the advice for an ID that servers have used under two different names, in
-// which case both versions must be deleted. It covers one of the two versions, so callers offer it
-// for each.
+// DropBothCollections is the advice for two collections that have different names, but were given
+// the same ID on different nodes. Both must be deleted. The advice only deletes the one that is
+// passed in, so callers offer it once for each.
 func DropBothCollections(bucket, version string) Advice {
 	return Advice{
 		"Neither version can stay, because an engine can't safely reuse an ID. Delete " + version + " with its documents",
@@ -44,7 +45,8 @@ func DropOrphanedCollection(bucket, version string) Advice {
 	}
 }
 
-// RestoreConflictingCollection is for a collection that a backup has renamed because of a conflict.
+// RestoreConflictingCollection says how to restore a collection that a backup has saved under
+// another name, because the nodes disagreed about the collection.
 func RestoreConflictingCollection(folder, bucket string, backup int, collection string) Advice {
 	return Advice{
 		"Once that is resolved, restore what you need under a name of your choice",

@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// ShowCopiesInDoubt is for vbuckets whose copies differ or are unreadable, if one [KeepCopy] can't
-// cover them all.
+// ShowCopiesInDoubt refers the operator to the status, which has separate advice for each group of
+// vbuckets whose copies differ or are unreadable. It is for cases in which no single [KeepCopy]
+// command can repair them all.
 func ShowCopiesInDoubt() Advice { return Advice{"See what each vbucket needs", command("status")} }
 
 // ShowDifferences is for vbuckets whose copies have different documents.
@@ -14,10 +15,12 @@ func ShowDifferences(bucket string, vbuckets []string) Advice {
 	return Advice{"See how they differ", command("verify", bucket, "--documents", "--vbuckets", strings.Join(vbuckets, ","))}
 }
 
-// KeepCopy advises which copy to keep, once the operator has seen the differences with
-// [ShowDifferences]. If the copies differ because a maximum TTL has shortened expiries, the
-// argument node names the node whose documents expire latest. It is empty if it is not known which
-// copy is right.
+// KeepCopy advises resolving differences between copies by keeping one node's copy, and rebuilding
+// the others from it. It follows [ShowDifferences].
+//
+// Pass a node if a maximum TTL has caused the differences by shortening expiries; it must be the
+// node whose documents expire latest. Pass "" if the right copy isn't known, to let the operator
+// choose.
 func KeepCopy(bucket, node string, vbuckets []string) Advice {
 	text := "Any of the copies may be the right one. Choose which to keep"
 	if node != "" {
@@ -40,9 +43,9 @@ func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 	return Advice{"Rebuild the other copies from " + node + ", which can read all documents", keep}
 }
 
-// GiveUpCopy is the advice for vbuckets whose correct copy may be on a node that is no longer in
-// their chains. The argument outside names that node. The advice keeps a copy that is in the chain,
-// and accepts the possible loss.
+// GiveUpCopy is the advice for vbuckets whose only correct copy may be on the given node, which is
+// no longer in their chains. It recommends keeping one of the copies in the chain instead, although
+// that may lose data.
 func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
 		outside + " may have the right copy, but has left the chain. Start it if it is down, so that its copy is saved. " +
@@ -51,17 +54,17 @@ func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	}
 }
 
-// AfterVerifying returns the advice next, preceded by a request to compare the copies again. Use it
-// if next would discard copies on the basis of an earlier comparison, because the problem that was
-// found then may have gone away since.
+// AfterVerifying prefixes the given advice with a request to compare the copies again. Use it for
+// advice that discards copies because of an earlier comparison, since the problem may have gone
+// away in the meantime.
 func AfterVerifying(bucket string, vbuckets []string, next Advice) Advice {
 	next.Text = "First check that this is still so (" + ShowDifferences(bucket, vbuckets).Command + "). " + next.Text
 	return next
 }
 
-// RestoreKeys advises how to restore the unreadable documents that the command keep-copy has
-// deleted from one collection. The argument folder names the source to restore from, which is a
-// saved copy or a backup.
+// RestoreKeys says how to restore the documents of one collection that "shearpin keep-copy" deleted
+// because they were unreadable. The folder to restore from holds either a backup, or a vbucket copy
+// that was saved before it was discarded.
 func RestoreKeys(folder, bucket, collection, keysFile string) Advice {
 	return Advice{"In " + collection, command("backup restore", folder, bucket, "--collection", collection, "--keys-file", keysFile)}
 }

@@ -5,28 +5,30 @@ import (
 	"regexp"
 )
 
-// The advice in this file names commands without their arguments, because those aren't known here.
-// The bucket that is restored into may even belong to a Couchbase Server.
+// Unlike other advice, the advice in this file only mentions commands by name, because their
+// arguments aren't known here. The target of the restore may even be a bucket of Couchbase Server.
 
 // OnlyBeforeClients is a warning to append to any advice that overwrites or recreates a bucket.
 const OnlyBeforeClients = "that is only safe before clients write to the bucket"
 
-// StartOver is the advice for a bucket that a catch-up restore can't complete. It advises deleting
-// the bucket rather than flushing it, because a flush leaves the collections in place with their
-// maximum TTLs. Those would shorten the expiry of restored documents that were written before the
-// maximum was set.
+// StartOver is the advice for a bucket that "backup restore --catch-up" can't bring up to date.
+//
+// It says to delete the bucket, not to flush it. A flush would leave the collections and their
+// maximum TTLs in place. These would shorten the expiry of restored documents that were originally
+// written before the maximum was set.
 const StartOver = "to start over, delete the bucket (shearpin buckets delete), create it again, and restore without --catch-up; " +
 	OnlyBeforeClients
 
-// OtherLimit is for a catch-up into a collection whose maxTTL isn't the backup's.
+// OtherLimit is the advice for a restore with --catch-up that finds a collection whose maxTTL
+// differs from the one in the backup. The argument is the backup's maxTTL.
 func OtherLimit(seconds int64) string {
 	return fmt.Sprintf("set its maxTTL to %d (shearpin collections edit), and repeat. If that value is refused: %s", seconds, StartOver)
 }
 
-// Shortened is the advice for restored documents that expire earlier than in the backup, because
-// their collection's maximum TTL has been applied to them. It says to remove the maximum TTL,
-// restore again, and then set a slightly different maximum. Setting the same value again may be
-// refused.
+// Shortened is the advice for restored documents whose expiry was shortened by their collection's
+// maximum TTL, which is the argument. It says to remove the maximum TTL, restore again, and then
+// set a new one. It suggests one second more than before, because going back to the same value may
+// be refused.
 func Shortened(seconds int64) string {
 	return fmt.Sprintf("to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with "+
 		"--overwrite, and then set a different limit, such as %d; %s", seconds+1, OnlyBeforeClients)

@@ -52,13 +52,14 @@ type bucket struct {
 	routes   *route.Client
 	timeout  time.Duration
 	limiter  *rate.Limiter // nil without a limit
-	// tombstoneEdit identifies the last edit of the bucket's tombstone age before we connected: see
-	// [route.Map].TombstoneEdit.
+	// tombstoneEdit is the value of [route.Map].TombstoneEdit when we connected. That value changes
+	// whenever somebody edits how long the bucket keeps tombstones.
 	tombstoneEdit string
 	// ephemeral means that the bucket is ephemeral. At first it only reflects the bucket's map.
 	// [bucket.readConfig] also sets it if the engines say so.
 	ephemeral bool
-	// disputed means that nodes have disagreed about a collection, and have not all answered since.
+	// disputed is set when two nodes use the same id for different collections. It is cleared once
+	// all nodes have returned manifests that agree.
 	disputed atomic.Bool
 }
 
@@ -102,9 +103,12 @@ func (b *bucket) throttle(ctx context.Context, bytes int) error {
 	return context.Cause(ctx)
 }
 
-// retry calls try with the newest map until it succeeds or fails permanently. work is the total
-// amount of work, and try returns how much is left. Any progress restarts the timeout, which also
-// applies to try's context.
+// retry calls the given function with the newest map, again and again, until it succeeds, fails
+// permanently, or makes no progress for b.timeout. The function's context ends at that same
+// deadline.
+//
+// Progress is measured in units that the caller chooses. The caller passes the total amount of
+// work, and each call of the function returns how much is left.
 func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, *route.Map) (left int, err error)) error {
 	var backoff timing.Backoff
 	var last error
@@ -141,15 +145,18 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 	}
 }
 
-// isForbidden reports whether err means that the user lacks a privilege. It returns false if a node
-// refuses access to the whole bucket. Another node has already sent the user that bucket's map, so
-// it is more likely that the refusing node doesn't admit any clients yet.
+// isForbidden reports whether err means that the user lacks a privilege.
+//
+// It returns false if a node denies access to the bucket as a whole. The user evidently has that
+// access, having received the bucket's map from another node. More likely, the refusing node just
+// isn't accepting clients yet.
 func isForbidden(err error) bool {
 	return errors.Is(err, mcbp.StatusNoAccess) && !route.IsBucketRefused(err)
 }
 
-// inParallel does a job for each item, and stops at the first error. Each worker calls begin once,
-// to get a job with buffers of its own.
+// inParallel processes the items on several goroutines, and stops at the first error. The last
+// argument is a factory: it is called once per goroutine, and returns the function that processes
+// an item. This lets each goroutine have its own buffers.
 func inParallel[T any](
 	ctx context.Context, progress Progress, text string, items []T, begin func() (job func(context.Context, T) error),
 ) error {

@@ -18,15 +18,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// A catch-up is for a bucket, the target, into which a backup of another bucket has been restored.
-// It applies the changes from that backup to a later one. That is only correct if no client has
-// written to the target meanwhile. So before and after it writes, the catch-up reads the target's
-// changes since the last check over DCP. Each change must be an expiration, or a write of a
-// catch-up. The target's seqnos alone couldn't tell those from a client's write.
+// A catch-up is an incremental restore. Suppose that backup 3 of a source bucket has been restored
+// into a target bucket. A catch-up to backup 5 then writes only the changes between those two
+// backups to the target.
 //
-// A checkpoint in the backup folder says where the last check ended. It only saves time. If there
-// is no usable checkpoint, the whole target is compared with the backups, and must equal one of
-// them.
+// That is only correct if no client has written to the target in the meantime. Seqnos alone can't
+// prove this, because expirations and the catch-up's own writes raise them too. So the catch-up
+// streams the target's recent changes over DCP, both before and after it writes, and checks that
+// each is an expiration or was written by a catch-up.
+//
+// A checkpoint file in the backup folder records how far the target has been checked. It only saves
+// time. Without a usable checkpoint, the catch-up compares the whole target with the backups, and
+// requires it to equal one of them.
 
 // catchUp is a catch-up in progress.
 type catchUp struct {
@@ -45,8 +48,8 @@ type catchUp struct {
 	hasWritten bool
 }
 
-// reading is a temporary backup of the bucket that is being caught up, which is used to check that
-// bucket's changes.
+// reading holds the changes that a catch-up has streamed from its target bucket in order to check
+// them. They are stored as a temporary backup.
 type reading struct {
 	entry
 	layout
@@ -125,7 +128,9 @@ func (c *catchUp) choose(from Source) error {
 	return nil
 }
 
-// plan checks the target and the files to apply, and returns the collections and scopes to drop.
+// plan works out what the catch-up has to do, without changing the target bucket. It finds out
+// which backup the bucket equals, and verifies the files of the backups after that one. It returns
+// the collections and scopes that must be dropped from the bucket.
 func (c *catchUp) plan(ctx context.Context) (drops []string, err error) {
 	resumed, err := c.resume(ctx)
 	if err == nil && !resumed {
@@ -144,9 +149,10 @@ func (c *catchUp) plan(ctx context.Context) (drops []string, err error) {
 	return c.obsolete(c.target.layout, c.history)
 }
 
-// resume continues from the checkpoint that an earlier catch-up has saved. It checks that no client
-// has changed the target bucket since then. It returns false if there is no checkpoint for this
-// bucket, or if the bucket can no longer list its changes since the checkpoint.
+// resume loads the checkpoint of an earlier catch-up, and returns an error if a client has changed
+// the target bucket since. It returns false if the checkpoint is unusable. That is the case if
+// there is none for this bucket, or if the bucket can no longer stream all changes since the
+// checkpoint, for example after a rollback.
 func (c *catchUp) resume(ctx context.Context) (bool, error) {
 	switch err := ReadSealed(c.path(checkpointName), &c.checkpoint); {
 	case errors.Is(err, fs.ErrNotExist), errors.As(err, new(*damageError)):
@@ -223,8 +229,9 @@ func (c *catchUp) identify(ctx context.Context) error {
 
 const causes = "a client, an eviction or a maximum TTL has changed documents"
 
-// begin records in the checkpoint that the catch-up has begun. It then prepares the collections of
-// the target bucket, starting by dropping those in drops.
+// begin records in the checkpoint that the catch-up has started to change the target bucket. It
+// then drops the given collections and scopes from the bucket, and prepares the collections that
+// will receive documents.
 func (c *catchUp) begin(ctx context.Context, drops []string) error {
 	c.Begun = c.source.number
 	c.ID = c.source.index.ID
@@ -250,8 +257,9 @@ func (c *catchUp) begin(ctx context.Context, drops []string) error {
 	return c.save()
 }
 
-// finish reads the target bucket's changes back, and verifies that they are exactly those that the
-// catch-up has written. It then records in the checkpoint that the backup has been applied.
+// finish verifies the catch-up after it has written its changes. It streams the target bucket's
+// recent changes, and checks that they are exactly those that were written. It then records in the
+// checkpoint that the bucket equals the chosen backup.
 func (c *catchUp) finish(ctx context.Context) error {
 	c.hasWritten = true
 	if err := c.readTarget(ctx); err != nil {
@@ -300,8 +308,8 @@ func (c *catchUp) readTarget(ctx context.Context) (err error) {
 	return err
 }
 
-// compare compares changes from the backups with the changes that [catchUp.readTarget] last read
-// from the target bucket.
+// compare looks for differences between the given changes from the backups and the target bucket's
+// changes. It doesn't contact the bucket, but uses what [catchUp.readTarget] last read.
 func (c *catchUp) compare(ctx context.Context, how comparison, backup side) (*comparer, error) {
 	bucket := side{c.target.names, chain{c.target.entry}.vbuckets()}
 	result := &comparer{how: how, bucket: bucket, backup: backup, now: time.Now(), progress: c.progress}
@@ -316,8 +324,8 @@ func (c *catchUp) requireEqual(ctx context.Context, how comparison, backup side)
 	return result.verdict(ctx)
 }
 
-// save writes the checkpoint, after advancing it to the end of the changes that were last read from
-// the target bucket. The caller must have checked those changes.
+// save writes the checkpoint file. The checkpoint marks all changes that were last read from the
+// target bucket as checked, so the caller must have checked them.
 func (c *catchUp) save() error {
 	c.Checked = c.target.index.Started
 	c.TombstoneEdit = c.bucket.tombstoneEdit

@@ -10,20 +10,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// checkpoint records what catch-ups have verified about their target. Its JSON is part of the file
-// format.
+// checkpoint is the state that one catch-up leaves for the next: which backup the target bucket
+// equals, and how far the bucket has been checked for writes by clients. Its JSON is part of the
+// file format.
 type checkpoint struct {
-	// UUID identifies the target bucket. Positions says, for each vbucket, how far its changes have
-	// been checked. Checked is the time of that check.
+	// UUID identifies the target bucket. Positions says how far each of its vbuckets has been checked
+	// for writes by clients. Checked is when the last check began.
 	UUID      string     `json:"uuid"`
 	Positions []position `json:"positions"`
 	Checked   time.Time  `json:"checked"`
-	// TombstoneEdit identifies the last edit of the target bucket's tombstone age before that
-	// check.
+	// TombstoneEdit is a token that changes whenever somebody edits how long the target bucket keeps
+	// tombstones. This is its value at the last check.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
-	// Applied is the number of the last backup that the target bucket was found to equal. Begun is
-	// the number of the backup that a catch-up last began to apply, so it is higher than Applied
-	// while that catch-up is unfinished. ID identifies the backup with the number Begun.
+	// Applied is the number of the last backup that the target bucket was verified to equal.
+	//
+	// Begun and ID are the number and ID of the backup that the latest catch-up set out to apply.
+	// Begun is higher than Applied until that catch-up has finished.
 	Applied int    `json:"applied"`
 	Begun   int    `json:"begun"`
 	ID      string `json:"id"`
@@ -33,13 +35,14 @@ type checkpoint struct {
 	Collections map[uint32]uint32 `json:"collections"`
 }
 
-// changesSince returns the files with the changes between two backups: the one whose number is
-// applied, and the last of entries.
+// changesSince returns, for each vbucket, the files that take a bucket from the backup with the
+// given number to the last backup in the list.
 //
-// If a backup in between had to read a vbucket in full, it may have no tombstones for the documents
-// that the vbucket has lost. So the result also includes that vbucket's earlier files, marked as
-// superseded. Every change in a superseded file counts as a deletion, so each key that no later
-// file has is deleted.
+// Usually these are just the files of the later backups. But if one of them had to read a vbucket
+// again from seqno 0, documents may have disappeared from that vbucket without a tombstone. To
+// delete these too, the result then begins with the vbucket's older files, marked as superseded.
+// Every change in such a file is treated as a deletion, so only the keys that a newer file contains
+// survive.
 func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 	last := entries[len(entries)-1]
 	at := slices.IndexFunc(entries, func(e entry) bool { return e.number == applied })
@@ -71,10 +74,11 @@ func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 	return all, nil
 }
 
-// layout is the content of a collections manifest.
+// layout lists the scopes and collections of a bucket, as parsed from a collections manifest.
 type layout struct {
 	scopes []string
-	// names has the name of each collection by its id, and limits its maxTTL if it has one.
+	// names and limits are keyed by collection id. The first has every collection's name. The second
+	// has the maxTTL of each collection that has one.
 	names  map[uint32]string
 	limits map[uint32]int64
 }
@@ -97,12 +101,12 @@ func (l layout) maxTTL(id uint32) int64 {
 	return 0
 }
 
-// obsolete returns the collections and scopes that the target bucket must drop, because the source
-// bucket has dropped them. The collections come first. history has the source's layout in each
-// backup, and ends with the layout that the target should get.
+// obsolete returns the collections, followed by the scopes, that must be dropped from the target
+// bucket because the source bucket has dropped them. The arguments are the target's current scopes
+// and collections, and those of the source in each backup, ending with the backup to catch up with.
 //
-// obsolete returns an error if the target differs in a way that a client may have caused, because a
-// catch-up must not undo a client's change.
+// It returns an error if the target differs from the source in a way that a client may have caused,
+// because a catch-up must not undo a client's change.
 func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, err error) {
 	wanted := history[len(history)-1]
 	for _, id := range slices.Sorted(maps.Keys(p.Collections)) {
@@ -138,23 +142,24 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 	return drops, nil
 }
 
-// comparison is the kind of a comparison between a bucket and its backups. It determines which
-// versions of documents may be missing from one of the two without counting as a difference.
+// comparison selects the rules for comparing a bucket with its backups. The rules say when a
+// version of a document that only one of the two has counts as a difference.
 type comparison uint8
 
 const (
-	// wholeBucket compares a bucket with a backup.
+	// wholeBucket compares all documents in a bucket with all documents in a backup.
 	wholeBucket comparison = iota
 	// allWritten and someWritten compare a bucket's recent changes with the changes that a catch-up
-	// applies. With allWritten, the catch-up has finished writing. With someWritten, it has only
-	// begun, so some of its changes may be missing from the bucket.
+	// has to write to it. allWritten requires the bucket to have all of them. someWritten is for a
+	// catch-up that hasn't finished, so it allows some to be missing.
 	allWritten
 	someWritten
 )
 
-// judge prepares c, the final version of a key, for a comparison between a bucket and a backup.
-// inBucket is true if c comes from the bucket. judge returns c in the form in which it is compared.
-// The result required is true if the other side must have the same version.
+// judge applies the rules of the comparison to the last change of a key, which comes from either
+// the bucket or the backup. It returns the change without the details that mustn't be compared. It
+// also reports whether a match is required: if so, it is a difference if the other side lacks an
+// equal change.
 func (how comparison) judge(c change, inBucket bool, now time.Time) (_ change, required bool) {
 	gone := c.deleted || c.hasExpired(now)
 	switch {

@@ -27,12 +27,14 @@ const (
 	bufferSize = 64 << 10
 )
 
-// changeWriter writes one file at a time.
+// changeWriter saves DCP streams to compressed files. It can be reused, but only for one file at a
+// time.
 type changeWriter struct{ encoder *zstd.Encoder }
 
-// save writes the changes of a stream that was requested at start, and returns once they are on
-// disk. If there are none, or after an error, there is no file. throttle is called with the size of
-// each change.
+// save writes the document changes in a DCP stream to a file, and returns once they are on disk. It
+// takes the position at which the stream starts, and returns the position at which it ended. It
+// leaves no file if the stream has no changes, or on error. The throttle function is called with
+// the size of each change.
 func (w *changeWriter) save(
 	path string, start position, frames iter.Seq2[mcbp.Frame, error], throttle func(bytes int) error,
 ) (end position, saved file, err error) {
@@ -139,7 +141,8 @@ func readChecked(f locatedFile, read func(io.Reader) error) error {
 	return nil
 }
 
-// changeReader reads one vbucket at a time.
+// changeReader reads the changes in a backup's files. It can be reused, but only for one vbucket at
+// a time.
 type changeReader struct {
 	decoder *zstd.Decoder
 	in      *bufio.Reader
@@ -164,7 +167,8 @@ func (r *changeReader) finalVersions(files []locatedFile, yield func(change) err
 	})
 }
 
-// replay calls each for every change in files, but never for more changes than the index records.
+// replay passes every change in the files to the callback, in order. It never passes on more
+// changes from a file than the backup's index says the file has.
 func (r *changeReader) replay(files []locatedFile, each func(mcbp.Frame) error) (err error) {
 	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
 		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {

@@ -25,9 +25,9 @@ type destination struct {
 	// documents that are therefore not restored.
 	refused error
 	leftOut atomic.Int64
-	// limit is the collection's maxTTL. shortened counts the restored documents that expire earlier
-	// because of that limit. postponed is the maxTTL to set on the collection at the end of the
-	// restore.
+	// limit is the collection's current maxTTL, and shortened counts the restored documents whose
+	// expiry it has cut short. If postponed isn't 0, the collection gets that maxTTL once the
+	// documents have been written.
 	limit, postponed int64
 	shortened        atomic.Int64
 	// hasOwnLimit means that the bucket's maximum TTL doesn't apply, even if limit is 0.
@@ -55,9 +55,10 @@ func (r *restoration) prepareCollections(ctx context.Context) (err error) {
 	return r.postponeLimits(ctx, exceeded)
 }
 
-// mapCollections finds each selected collection in the bucket by its name. It creates the missing
-// collections with their settings from the backup's manifest, which is the argument saved. It also
-// creates the backup's empty scopes. All of these are created in one change of the manifest.
+// mapCollections finds the target in the bucket for each selected collection of the backup, by
+// name. It creates the collections that are missing, with their settings from the given manifest of
+// the backup, and also the backup's empty scopes. It creates them all in a single change of the
+// bucket's manifest.
 func (r *restoration) mapCollections(ctx context.Context, saved collections.Manifest) error {
 	r.collections = map[uint32]*destination{}
 	for old, name := range r.source.selected {
@@ -114,8 +115,9 @@ func (r *restoration) mapCollections(ctx context.Context, saved collections.Mani
 	return fmt.Errorf("%s was dropped during the restore; repeat the restore", r.collections[missing[0]].name)
 }
 
-// findMissing fetches the bucket's newest manifest, and passes it to [restoration.match]. It
-// returns the collections that the bucket lacks, and the manifest.
+// findMissing looks up the restore's target collections in the bucket's newest manifest, and
+// records their ids (see [restoration.match]). It returns the backup's ids of the collections that
+// the bucket lacks, along with that manifest.
 func (r *restoration) findMissing(ctx context.Context) (missing []uint32, newest collections.Manifest, err error) {
 	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (_ int, silent error) {
 		if newest, silent = r.bucket.manifest(ctx, m); newest.Entries != nil {
@@ -136,8 +138,9 @@ func scopeOf(collection string) string {
 	return scope
 }
 
-// missingEmptyScopes returns the backup's empty scopes that are missing from the bucket's manifest,
-// which is the argument has. It returns none if the restore is limited to selected collections.
+// missingEmptyScopes returns the scopes that have no collections in the backup, and don't exist in
+// the given manifest of the bucket. It returns none if only selected collections are being
+// restored.
 func (r *restoration) missingEmptyScopes(has collections.Manifest) []string {
 	used := map[string]bool{}
 	for _, name := range r.source.names {
@@ -149,8 +152,8 @@ func (r *restoration) missingEmptyScopes(has collections.Manifest) []string {
 	})
 }
 
-// match sets the ids of the destinations from the bucket's manifest. It returns the collections of
-// the backup that are still to be created.
+// match looks up each target collection of the restore in the bucket's manifest, and records its id
+// and maxTTL. It returns the backup's ids of the collections that still have to be created.
 func (r *restoration) match(manifest collections.Manifest) (missing []uint32) {
 	names, limits, ids := manifest.Names(), manifest.Limits(), map[string]uint32{}
 	for id, name := range names {

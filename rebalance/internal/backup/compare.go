@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file compares two sets of changes in bounded memory. They may have different numbers of
-// vbuckets, and different collection ids.
+// This file compares the changes in a bucket with those in its backups, using a bounded amount of
+// memory. The two sides needn't have the same number of vbuckets, or the same ids for their
+// collections.
 
 // comparer compares the changes that were read from a bucket with those of backups.
 type comparer struct {
@@ -28,8 +29,9 @@ type comparer struct {
 	example     keyHash
 }
 
-// side is one side of a comparison: the changes of the bucket, or those of the backups. It includes
-// the names of the collections that haven't been dropped.
+// side is one of the two inputs of a comparison: either the bucket's changes or the backups'
+// changes. The field names maps collection ids to names. A collection that it lacks has been
+// dropped, and its changes are ignored.
 type side struct {
 	names    map[uint32]string
 	vbuckets []sourceVBucket
@@ -52,10 +54,12 @@ func (c *comparer) run(ctx context.Context) error {
 	return c.match(count/keysInMemory+1, func(yield func(version) error) error { return c.each(ctx, yield) })
 }
 
-// match counts the required versions that only the bucket has, or only the backups. A fingerprint
-// occurs at most once on each of these two sides, so one that occurs twice is on both, and is no
-// difference. To bound its memory, match divides the versions into the given number of parts, and
-// handles one part at a time.
+// match counts the differences: the document versions that only one side has, the bucket or the
+// backups, unless they are marked as optional.
+//
+// Each side has a given version at most once, so a fingerprint that turns up twice is on both
+// sides, and cancels out. To limit memory use, the fingerprints are split into the given number of
+// partitions, which are matched one at a time.
 func (c *comparer) match(parts int, versions func(yield func(version) error) error) error {
 	const optional, required = 0, 1
 	unmatched := map[keyHash]int{}
@@ -97,7 +101,8 @@ func (e *differenceError) Error() string {
 
 func isDifference(err error) bool { return errors.As(err, new(*differenceError)) }
 
-// verdict returns a *[differenceError] if run has found differences.
+// verdict returns nil if the comparison found no differences. Otherwise it returns a
+// *[differenceError] that names one of the differing documents.
 func (c *comparer) verdict(ctx context.Context) error {
 	if c.differences == 0 {
 		return nil
@@ -110,7 +115,8 @@ func (c *comparer) verdict(ctx context.Context) error {
 	})
 }
 
-// each yields the versions of both sides, one at a time.
+// each calls yield with the final version of every key, both in the bucket and in the backups. The
+// calls never overlap.
 func (c *comparer) each(ctx context.Context, yield func(version) error) error {
 	var mu sync.Mutex
 	type job func(context.Context, *changeReader) error

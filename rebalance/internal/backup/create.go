@@ -28,22 +28,24 @@ type Schedule struct {
 	Full bool
 	// FullAfter makes a backup full if the last full one is at least this old.
 	FullAfter time.Duration
-	// Keep is the number of intact full backups to keep, with their increments. Older ones of the
-	// same bucket are deleted afterwards.
+	// Keep is how many intact full backups to keep, together with the incremental backups that build
+	// on them. The bucket's older backups are deleted once the new backup is complete.
 	Keep int
-	// Quick only checks the sizes of earlier backups' files, so that the time for an increment
-	// doesn't grow with the bucket. It excludes Keep, which must know what is intact.
+	// Quick checks the files of earlier backups only by their size, not their checksum, so that an
+	// incremental backup doesn't get slower as the bucket grows. It can't be combined with Keep,
+	// which needs to know which backups are intact.
 	Quick bool
-	// InConflict is for a bucket whose nodes disagree about its collections. The backup then saves
-	// the collections of every vbucket, and renames those that contradict each other. The user must
-	// be allowed to read statistics.
+	// InConflict allows backing up a bucket whose nodes disagree about its collections. The backup
+	// then gathers the collections from each vbucket, and saves those that conflict under different
+	// names. This requires permission to read statistics.
 	InConflict bool
-	// Emptied reports which vbuckets have lost all their documents, in the bucket identified by
-	// uuid. It reports a vbucket until its loss has been acknowledged. The backups that contain the
-	// lost documents are not deleted, regardless of Keep.
+	// Emptied protects the backups that are needed to recover from a data loss. It returns the
+	// vbuckets of the given bucket that have lost all their documents, for as long as the loss hasn't
+	// been acknowledged. The backups that contain those documents are never deleted, regardless of
+	// Keep.
 	//
-	// If the result known is false, any recreated vbucket may have suffered such a loss. If Emptied
-	// is nil, no vbucket has.
+	// If Emptied can't tell, it returns false, and every vbucket that was recreated is assumed to
+	// have suffered such a loss. If Emptied is nil, none is.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
@@ -62,9 +64,9 @@ type Created struct {
 	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket
 	// with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
-	// Spared lists the old backups that were not deleted, because they contain documents that the
-	// bucket has lost. LossUnknown means that no manager could confirm the loss: the bucket may
-	// just have been flushed.
+	// Spared lists the old backups that were due for deletion, but were kept because they contain
+	// documents that the bucket has lost. LossUnknown means that they were only kept as a precaution:
+	// no manager could confirm a loss, and the bucket may just have been flushed.
 	Spared      []int `json:"spared,omitempty"`
 	LossUnknown bool  `json:"loss_unknown,omitempty"`
 	// Warnings exist since 0.9.
@@ -137,12 +139,13 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 // creation is a backup that is being written.
 type creation struct {
 	bucket *bucket
-	// expirations asks the nodes to mark expirations in their streams, so that they can be
-	// distinguished from deletions.
+	// expirations, if set, asks the nodes to stream an expired document as an expiration, rather than
+	// as an ordinary deletion.
 	expirations bool
-	// followsMoves makes the streams of an ephemeral bucket continue from their positions even if
-	// the map has changed, and so a vbucket may have moved. The positions keep the old map's
-	// version, so that the next read of those vbuckets starts from seqno 0: see [vbucket.underMap].
+	// followsMoves only affects ephemeral buckets. Normally their vbuckets are read again from seqno
+	// 0 after any change to the map, because they may have moved: see [vbucket.underMap]. If
+	// followsMoves is set, the streams continue where they left off. Their saved positions still have
+	// the old map's version, so the next normal read does start from 0.
 	followsMoves bool
 	// inConflict is the value of [Schedule].InConflict. The field warnings holds the warnings about
 	// the bucket's collections.
@@ -152,15 +155,15 @@ type creation struct {
 	mu sync.Mutex
 	entry
 	saved time.Time
-	// suspects are the vbuckets that may have lost all documents: all of them if
-	// lossUnknown is set.
+	// suspects lists the vbuckets that may have lost all their documents. If nobody could say which
+	// ones have, lossUnknown is set, and suspects lists every vbucket.
 	suspects    []uint16
 	lossUnknown bool
 }
 
-// askForLosses calls when.Emptied to find out which vbuckets have lost all their documents, and
-// records them in the backup's index. If the answer is unknown, the index keeps the list from the
-// previous backup.
+// askForLosses calls [Schedule].Emptied to learn which vbuckets have lost all their documents, and
+// records them in the backup's index. If that function can't tell, the index keeps the previous
+// backup's list.
 func (c *creation) askForLosses(ctx context.Context, when Schedule) {
 	var vbs []uint16
 	known := true
@@ -175,7 +178,8 @@ func (c *creation) askForLosses(ctx context.Context, when Schedule) {
 	c.index.Emptied = c.suspects
 }
 
-// begin chooses the backup to write, and saves its first index.
+// begin decides whether to make a full backup, make an incremental one, or continue an interrupted
+// one. It then saves the backup's initial index.
 func (c *creation) begin(ctx context.Context, folder string, when Schedule, now time.Time, made *Created, progress Progress) error {
 	entries, err := scan(folder)
 	if err != nil {
@@ -224,9 +228,9 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		if err != nil && !made.PurgeUnknown {
 			return err
 		}
-		// An increment is unsafe if tombstones may have been purged since the earlier backup. The
-		// engine can't be relied on to refuse the stream: a copy that was built after the purge has
-		// no record of it, and would send an increment that lacks those deletions.
+		// An incremental backup would miss any deletions whose tombstones have been purged since the
+		// previous backup. An engine normally refuses such a stream, but we can't rely on that: a copy
+		// of the vbucket that was built after the purge doesn't know about it.
 		mayHavePurgedSince := func(x *index) bool {
 			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
 		}
@@ -304,8 +308,9 @@ func (c *creation) streamAll(ctx context.Context, progress Progress, task string
 	})
 }
 
-// stream brings one vbucket up to date. A stream that is cut off is discarded, and requested again
-// from whichever node is active by then.
+// stream saves the changes of one vbucket that the backup doesn't have yet. If the DCP stream
+// breaks, what it has delivered is discarded, and the stream is requested again from the vbucket's
+// current active.
 func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb uint16) error {
 	c.mu.Lock()
 	v := c.index.VBuckets[vb]
@@ -387,7 +392,8 @@ func (c *creation) finish(ctx context.Context) error {
 	return err
 }
 
-// producer is a worker's DCP connection, if it has one.
+// producer holds the DCP connection over which one goroutine streams vbuckets from a node. The zero
+// value is not connected.
 type producer struct {
 	addr   string
 	conn   net.Conn
@@ -396,8 +402,8 @@ type producer struct {
 	unwatch func() bool
 }
 
-// connect opens a connection to addr. The parameter connecting bounds the attempt to connect, and
-// ctx bounds the lifetime of the connection.
+// connect opens a DCP connection to addr, unless one is already open. The first context limits the
+// lifetime of the connection, and the second only the attempt to connect.
 func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string, expirations bool) error {
 	if p.conn != nil && p.addr == addr {
 		return nil

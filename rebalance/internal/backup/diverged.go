@@ -22,9 +22,9 @@ import (
 // DivergedConnection is the prefix of the name of the DCP connection that [SaveDiverged] opens.
 const DivergedConnection = "shearpin:diverged:"
 
-// SaveDiverged writes the changes that exist only in a node's copies to a new folder under parent,
-// and returns once they are on disk. The folder contains a single backup. An empty parent means
-// that there is nowhere to save the changes.
+// SaveDiverged saves the changes that a node's copies have and their actives lack. It writes them
+// as a single backup, in a new folder inside the given parent folder, and returns once they are on
+// disk. If the parent is "", it saves nothing, and the result says that no folder is configured.
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	if len(what.Prune) > 0 {
 		return pruneAndSave(ctx, node, parent, what)
@@ -51,8 +51,9 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 	return saved, nil
 }
 
-// manifestOfTails returns the newest manifest used by any of the copies in what.Tails. The node's
-// bucket-wide manifest may lack the collections of these copies.
+// manifestOfTails returns the collections manifest to save with a node's diverged changes. It asks
+// each copy that is being saved for its own manifest, and picks the newest. The node's manifest for
+// the whole bucket won't do, because it may lack collections that these copies have.
 func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save) (newest []byte, err error) {
 	client, err := kv.Connect(ctx, node, what.Bucket)
 	if err != nil {
@@ -74,8 +75,9 @@ func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save)
 	return newest, nil
 }
 
-// saveTails writes the diverged changes that what.Tails lists into dir, as a complete backup with
-// the index x. It sets saved.Partial if it had to skip unreadable documents.
+// saveTails streams the requested ranges of changes from the node's copies, and writes them to dir
+// as a complete backup with the given index. It sets saved.Partial if it had to skip unreadable
+// documents.
 func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what workercmd.Save, saved *workercmd.Saved) error {
 	const mostVBuckets = 1 << 16
 	for _, tail := range what.Tails {
@@ -116,8 +118,8 @@ type tailReader struct {
 	queries *kv.Client
 	node    *kv.Endpoint
 	open    kv.DCPOpen
-	// cannotFlush means that the engine fails to write the current copy's changes to disk, so the
-	// reader mustn't wait for that: see [vbstream.Part].CannotFlush.
+	// cannotFlush is set while reading a copy whose changes the engine is failing to write to disk.
+	// The reader then doesn't wait for them to be persisted: see [vbstream.Part].CannotFlush.
 	cannotFlush bool
 }
 
@@ -146,11 +148,12 @@ func (r *tailReader) close() {
 	}
 }
 
-// read streams the changes of a copy after the seqno t.From, up to t.To. It doesn't fall back to
-// reading the whole copy if the engine has purged deletions in the meantime.
+// read streams a copy's changes after seqno t.From, up to t.To. Unlike a backup, it doesn't start
+// again from seqno 0 if the engine has purged tombstones in that range.
 func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
-	// IsIdle means that the copy receives no changes. Only a copy with t.Whole may still be in its
-	// chain, and so receive any. t.Open is never set for such a copy.
+	// IsIdle promises that the copy receives no more changes. That is true of every copy that has
+	// left its chain. Only a copy that is read whole (t.Whole) may still be in its chain, and t.Open
+	// is never set for one that is.
 	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole, CannotFlush: r.cannotFlush}
 	return func(yield func(mcbp.Frame, error) bool) {
 		if err := r.connect(ctx); err != nil {

@@ -71,9 +71,11 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 	return s, s.check(ctx, all, progress)
 }
 
-// suggestEarlier warns if the chosen backup has no documents, overall or in some vbuckets, but an
-// earlier backup has some there. Only changes that the [Source] selects and that the function
-// wanted accepts are considered. foundAny says whether the chosen backup has any such change.
+// suggestEarlier warns the user if an earlier backup has documents where the chosen backup has
+// none, either in the whole selection or in some vbuckets.
+//
+// A document only counts if the [Source] selects it, and the given predicate accepts it. The last
+// argument says whether the chosen backup has any such document.
 func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
 	if s.index.Node != "" {
 		return
@@ -101,8 +103,10 @@ func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, f
 
 var errFound = errors.New("found")
 
-// search returns the number of the newest earlier backup that contains a wanted document in a
-// vbucket accepted by within, or 0. It skips damaged backups.
+// search looks through the backups before the chosen one, newest first, for a document to restore.
+// The first predicate selects the vbuckets to search, and the second the documents. It returns the
+// number of the backup and the vbucket of the first match, or zeros if there is none. It skips
+// damaged backups.
 func (s *source) search(ctx context.Context, within func(x *index, vb int) bool, wanted func(change) bool) (number, vb int) {
 	var reader changeReader
 	type reading struct{ path, manifest string }

@@ -32,9 +32,9 @@ func (b *bucket) readConfig(ctx context.Context) (engineConfig, error) {
 	return stats, err
 }
 
-// isEphemeral reports whether the bucket is ephemeral. The bucket's type is not enough to tell,
-// because an embedded node without a disk calls every bucket ephemeral. So the bucket must also
-// have a policy for when its memory is full, which that node doesn't report.
+// isEphemeral reports whether the bucket is ephemeral. It can't go by the reported bucket type
+// alone, because an embedded node that runs without a disk reports that type for every bucket. So
+// it also looks for the setting ep_ephemeral_full_policy, which only real ephemeral buckets have.
 func (c engineConfig) isEphemeral() bool {
 	return c["ep_bucket_type"] == "ephemeral" && c["ep_ephemeral_full_policy"] != ""
 }

@@ -14,7 +14,8 @@ import (
 // A cache accepts every write, and deletes other documents to make room. Only the statistics of its
 // engines show that a restore didn't fit.
 
-// cacheUsage describes the engines of a cache.
+// cacheUsage holds the engines' statistics for a cache bucket, which is one that deletes documents
+// when it runs out of memory.
 type cacheUsage struct {
 	// evictions maps the address of each engine that has evicted documents to its number of
 	// evictions.

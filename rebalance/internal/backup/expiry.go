@@ -50,14 +50,15 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 	return found, nil
 }
 
-// postponeLimits decides which collections only get their maxTTL at the end of the restore.
+// postponeLimits decides which collections get their maxTTL only after their documents have been
+// restored, so that it doesn't shorten their expiries.
 //
-// A collection that existed before the restore normally stays as it is, with a warning if its
-// maxTTL differs from the backup's. There are two exceptions:
-//   - A restore of the whole manifest, or a catch-up, may change the collection, unless it already
-//     has a maxTTL that differs from the backup's.
-//   - A new bucket's default collection may get the backup's maxTTL, because a restore can't create
-//     that collection.
+// A collection that existed before the restore normally keeps its maxTTL, with a warning if the
+// backup has a different one. There are two exceptions:
+//   - With [Policy].WholeManifest or CatchUp, the collection may get the backup's maxTTL, unless it
+//     already has a different one.
+//   - The default collection of a new bucket may get the backup's maxTTL. It always exists, so the
+//     restore has no chance to create it with that maxTTL.
 func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64) error {
 	whole := r.policy.WholeManifest || r.policy.CatchUp
 	lifted := map[uint32]int64{}
@@ -97,10 +98,13 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 	return nil
 }
 
-// mayLimitDefault reports whether the restore may give the default collection a maxTTL of the given
-// seconds. The bucket must be empty, so that nobody else's documents are affected. It also mustn't
-// be the bucket that was backed up, where the restore could undo a later edit of the maxTTL. If in
-// doubt, mayLimitDefault returns false, and the caller warns.
+// mayLimitDefault reports whether the restore may set the default collection's maxTTL to the given
+// number of seconds. That requires that:
+//   - The bucket is empty, so that no other documents are affected.
+//   - The bucket isn't the one that was backed up. There, the restore could undo an edit of the
+//     maxTTL that was made after the backup.
+//
+// If it can't tell, it returns false, and the caller prints a warning instead.
 func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 	limits := maxttl.Limits{Bucket: r.maxTTL, Collections: map[uint32]int64{0: seconds}}
 	m, err := r.bucket.routes.Map(ctx)
@@ -117,8 +121,8 @@ func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 	return !slices.ContainsFunc(actives(m), mayHaveDocuments)
 }
 
-// imposeLimits gives the collections the maxTTLs that [restoration.postponeLimits] has put off
-// until the end of the restore. It waits until those changes are on disk.
+// imposeLimits runs after the documents have been written, and sets the collections' maxTTLs that
+// [restoration.postponeLimits] held back. It waits until the new settings are on disk.
 func (r *restoration) imposeLimits(ctx context.Context, progress Progress) error {
 	limits := map[uint32]int64{}
 	for _, to := range r.collections {
@@ -162,9 +166,10 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 	return nil
 }
 
-// warnOfBucketLimit warns of documents whose expiry the bucket's own maximum TTL has shortened. A
-// restore can delay setting a collection's maximum TTL, but not the bucket's. That setting belongs
-// to the manager, and applying it to a bucket with documents needs the operator's consent.
+// warnOfBucketLimit warns if the bucket's maximum TTL has shortened the expiry of restored
+// documents. For a collection, a restore avoids this by setting the maximum TTL last. It can't do
+// that for the bucket, because the manager controls that setting, and only applies it to a bucket
+// with documents if the operator consents.
 func (s *source) warnOfBucketLimit(documents, seconds int64) {
 	if documents > 0 {
 		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+

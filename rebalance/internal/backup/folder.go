@@ -27,8 +27,9 @@ const (
 	checkpointName = "catch-up.json"
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
-	// oldScratchName is the name of an index that an earlier release left half written, and
-	// trashName the name of a backup that is temporary, or is being deleted.
+	// oldScratchName is the temporary file in which earlier releases wrote an index, and which they
+	// may have left behind. trashName is the directory for a backup that is being deleted, or that is
+	// only temporary.
 	oldScratchName = "index.new"
 	trashName      = "deleting"
 

@@ -28,10 +28,11 @@ type index struct {
 	// other collections count as dropped.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
-	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not
-	// been acknowledged at the end. Backups from before 0.7 lack it.
+	// Emptied lists, in ascending order, the vbuckets that had an unacknowledged loss of all their
+	// documents when the backup finished. Backups made before release 0.7 lack this field.
 	Emptied []uint16 `json:"emptied,omitempty"`
-	// TombstoneEdit identifies the last edit of the tombstone age before Started. Since 0.9.
+	// TombstoneEdit is a token that changes whenever somebody edits how long the bucket keeps
+	// tombstones. This is its value when the backup started. Since 0.9.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
 }
 
@@ -45,16 +46,16 @@ type vbucket struct {
 
 // position is the end of a snapshot, from which the next stream can continue.
 type position struct {
-	// UUID is the newest entry of the failover log. Older entries would only help to roll back part
-	// of the way. They aren't kept, because after any rollback the vbucket is read again from seqno
-	// 0.
+	// UUID is that of the newest entry in the vbucket's failover log. The older entries aren't kept.
+	// They would allow a partial rollback, but after any rollback a backup reads the vbucket again
+	// from seqno 0.
 	UUID  uint64 `json:"uuid,string"`
 	Seqno uint64 `json:"seqno"`
-	// Manifest is the highest manifest UID in the collection events that the vbucket has streamed
-	// so far.
+	// Manifest is the UID of the newest collections manifest that the vbucket's streams have
+	// mentioned so far.
 	Manifest uint64 `json:"manifest,omitempty"`
-	// Map is the version of the map under which a vbucket of an ephemeral bucket was read. Since
-	// 1.0.
+	// Map is only set for an ephemeral bucket. It is the version that the bucket's map had when the
+	// vbucket was read: see [vbucket.underMap]. Since 1.0.
 	Map string `json:"map,omitempty"`
 }
 
@@ -113,7 +114,8 @@ func (p *position) advance(f mcbp.Frame) (isChange bool, err error) {
 	return false, nil
 }
 
-// withFile returns the vbucket's entry after a stream up to end was written to f.
+// withFile returns the vbucket's index entry, updated for a stream that was saved in the given file
+// and ended at the given position. A file without changes isn't listed.
 func (v vbucket) withFile(end position, f file) vbucket {
 	v.position = end
 	if f.Changes > 0 {
@@ -122,21 +124,23 @@ func (v vbucket) withFile(end position, f file) vbucket {
 	return v
 }
 
-// fromScratch returns the index entry for a vbucket that must be read from seqno 0. That is
-// necessary after every rollback, because the vbucket's earlier files can't be built on. They
-// contain either changes that the cluster has lost, or deleted documents whose tombstones have been
-// purged. A restore would bring those back.
+// fromScratch returns an index entry that makes the backup read a vbucket from seqno 0, and makes a
+// restore ignore the vbucket's earlier files.
+//
+// That is necessary after every rollback. The earlier files contain either changes that the cluster
+// has since lost, or documents that were deleted and whose tombstones have been purged. A restore
+// would bring those back.
 func fromScratch() vbucket { return vbucket{Full: true} }
 
-// underMap returns the index entry from which to stream a vbucket of an ephemeral bucket, given the
-// version of the current map. If the map has changed since the vbucket was last read, the stream
-// must start from seqno 0.
+// underMap returns the index entry from which to continue streaming a vbucket of an ephemeral
+// bucket, given the current version of the bucket's map. If the map has changed since the vbucket
+// was last read, the entry starts over from seqno 0.
 //
-// The reason is that an ephemeral bucket may purge the tombstone of a durable delete at once. The
-// copy that did so then refuses to continue a stream from before the purge. But a copy that was
-// built later knows nothing of the purge, and would continue the stream without the deletion. A
-// move doesn't show in the failover log, so only an unchanged map proves that the copy is still the
-// same.
+// Otherwise the backup could miss a deletion. An ephemeral bucket may purge the tombstone of a
+// durable delete at once. The copy that purged it refuses to continue an older stream, which is
+// safe. But if the vbucket has moved since, the new copy knows nothing of the purge, and continues
+// the stream without the deletion. Moves don't show in the failover log, so any change to the map
+// has to count as one.
 func (v vbucket) underMap(version string) vbucket {
 	if v.Map != version && v.Seqno > 0 {
 		v = fromScratch()
@@ -145,7 +149,7 @@ func (v vbucket) underMap(version string) vbucket {
 	return v
 }
 
-// entry is a numbered directory of a folder.
+// entry is one backup in a backup folder, which has a numbered directory for each.
 type entry struct {
 	number int
 	dir    string
@@ -167,7 +171,8 @@ func pathOf(dir string, vb, part int) string {
 	return filepath.Join(dir, fmt.Sprintf("%d.%d.zst", vb, part))
 }
 
-// chain is a complete backup with those that it builds on, the oldest first.
+// chain is the sequence of backups that a restore needs: a full backup, followed by the incremental
+// backups that build on it, oldest first. All of them are complete.
 type chain []entry
 
 // chainOf returns the chain that ends with the last entry, which must not be unfinished.
@@ -196,8 +201,9 @@ func (c chain) newest() entry { return c[len(c)-1] }
 type locatedFile struct {
 	file
 	path string
-	// superseded means that a later backup has read the vbucket in full. Every change in this file
-	// then counts as a deletion of its key: see [changesSince].
+	// superseded is set in a catch-up if a later backup read the vbucket again from seqno 0, and so
+	// replaces this file. The file is then only used to delete the keys that it contains: see
+	// [changesSince].
 	superseded bool
 }
 
@@ -249,9 +255,12 @@ type planInputs struct {
 	fullAfter  time.Duration
 }
 
-// plan returns the initial index of the next backup. If the index has an ID, it continues the
-// unfinished backup. A continued backup keeps its files, but streams every vbucket again from the
-// saved position, so that it contains all writes up to now.
+// plan returns the index with which the next backup starts. If an interrupted backup can be
+// continued, plan returns that backup's index, which the caller can recognise because it already
+// has an ID.
+//
+// A continued backup keeps the files that it has. It still streams every vbucket from its saved
+// position, so that it includes the writes made since the interruption.
 func (pi planInputs) plan() index {
 	incremental := pi.base != nil && !pi.full && pi.base.newest().index.identity() == pi.bucket
 	if incremental && pi.fullAfter > 0 {
@@ -273,13 +282,14 @@ func (pi planInputs) plan() index {
 	return x
 }
 
-// obsoleteBackups chooses which backups of the bucket identified by uuid to delete. The argument
-// keep is how many intact full backups to retain, counting from the newest. The result old has all
-// backups that are older than those. It is sorted newest first, so that an interrupted deletion
-// leaves no increment without its base.
+// obsoleteBackups returns the backups to delete so that the given number of intact full backups
+// remain for the bucket with the given UUID. These are all of the bucket's backups from before the
+// oldest full backup that remains. They are sorted newest first, so that an interrupted deletion
+// never leaves an incremental backup without its base.
 //
-// The result foreign lists the backups that are not known to belong to the bucket, and so must be
-// kept. The function intact is only called if its result matters.
+// It also returns the numbers of the backups that aren't known to belong to this bucket, and so
+// must never be deleted. It only calls the function that checks whether a backup is intact if the
+// answer matters.
 func obsoleteBackups(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
 	var fulls []int // positions in own, the newest first
 	var own []entry

@@ -12,7 +12,8 @@ import (
 
 // This file has the format of the files that select documents by key.
 
-// quotedKeys is the first line of a file whose keys are quoted as in Go. Since 1.1.
+// quotedKeys is the header line that marks a file of keys as having one Go string literal per line,
+// instead of raw keys. Since 1.1.
 const quotedKeys = "# shearpin: quoted keys"
 
 // formatKeys returns the content of a file for [ReadKeys]. It only quotes keys if it has to.

@@ -144,7 +144,8 @@ func scanSome(folder string) ([]entry, error) {
 	return entries, err
 }
 
-// checkAll returns the errors in files, by path.
+// checkAll checks all of the files, and returns the error for each one that fails, keyed by its
+// path.
 func checkAll(ctx context.Context, files []locatedFile, check func(locatedFile) error, progress Progress) (map[string]error, error) {
 	var mu sync.Mutex
 	verdicts := map[string]error{}

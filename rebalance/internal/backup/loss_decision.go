@@ -6,17 +6,19 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry
-// with the old one. Backups continue meanwhile, so the newest may contain none of the lost
-// documents. The failover log distinguishes backups from before and after the loss, without relying
-// on a clock.
-
-// beforeLoss finds the backups that contain the documents that vb has lost. It returns their
-// positions in entries, oldest first. history is the vbucket's current failover log.
+// This file finds the backups that still contain the documents of a lost vbucket.
 //
-// Usually one backup is enough: the newest one whose UUID for vb is not in history. But that backup
-// may itself have been taken after an earlier loss that nobody had acknowledged. The backup from
-// before that loss is then needed too.
+// A vbucket that has lost all its copies is recreated empty. Backups go on as usual, so the newest
+// ones may contain none of the lost documents. But the recreated vbucket's failover log shares no
+// entry with the old one. So the vbucket UUID in a backup shows whether it was taken before or
+// after the loss, without relying on a clock.
+
+// beforeLoss finds the backups that are needed to restore the documents that a vbucket has lost,
+// given the vbucket's current failover log. It returns their indexes in entries, oldest first.
+//
+// Usually that is a single backup: the newest one whose vbucket UUID doesn't appear in the failover
+// log. But if that backup records an earlier, unacknowledged loss of the same vbucket, the backup
+// from before that loss is needed too.
 func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.FailoverEntry) (needed []int) {
 	for at, e := range slices.Backward(entries) {
 		if !e.complete() || e.index.identity() != bucket {
@@ -38,8 +40,9 @@ func (x *index) isEmptied(vb uint16) bool {
 	return found
 }
 
-// spareLost removes from old the backups with documents that the bucket has lost, and the backups
-// that those build on. It returns the rest, and the numbers of the spared ones.
+// spareLost takes the old backups that are due for deletion, and exempts those that are needed to
+// restore documents that the bucket has lost, including the backups that they build on. It returns
+// the backups that can still be deleted, and the numbers of the exempted ones.
 func spareLost(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
 	needed := map[int]bool{}
 	for vb, history := range histories {

@@ -33,11 +33,11 @@ type nodeManifest struct {
 	addr string
 }
 
-// manifests returns the manifest of each node that has active vbuckets. If some nodes don't answer,
-// it returns the manifests of the others, together with an error.
+// manifests fetches the collections manifest from each node that has active vbuckets. If some nodes
+// don't answer, it returns an error along with the manifests of the others.
 //
-// If two nodes use the same id for different collections, it returns only an error. After such a
-// conflict, it returns no manifests until all nodes answer and agree.
+// If two nodes use the same id for different collections, it returns an error and no manifests.
+// From then on, calls return no manifests until all nodes answer and agree again.
 func (b *bucket) manifests(ctx context.Context, m *route.Map) (all []nodeManifest, err error) {
 	seen := map[uint32]string{}
 	for _, addr := range actives(m) {
@@ -73,7 +73,8 @@ func (b *bucket) manifests(ctx context.Context, m *route.Map) (all []nodeManifes
 	return all, err
 }
 
-// manifest returns the newest of [bucket.manifests]. Its Entries are nil if there is none.
+// manifest fetches the nodes' collections manifests with [bucket.manifests], and returns the
+// newest. If it gets none, the result's Entries are nil.
 func (b *bucket) manifest(ctx context.Context, m *route.Map) (collections.Manifest, error) {
 	all, err := b.manifests(ctx, m)
 	return newestOf(all), err
@@ -114,10 +115,11 @@ func changed(m collections.Manifest, change collections.Restore) (_ collections.
 
 var errNotTaken = errors.New("not all nodes have taken the change of the collections")
 
-// editManifest changes the bucket's manifest, through the manager if possible, and succeeds once
-// the nodes show the change. The result refused lists the scopes and collections that can't be
-// added, with the reasons. In a dry run, editManifest only computes that result, and changes
-// nothing.
+// editManifest applies a change to the bucket's collections manifest, and waits until the nodes
+// have it. It asks the manager if it can, and otherwise writes to the nodes directly.
+//
+// It returns the scopes and collections that can't be added, each with the reason. A dry run
+// returns the same, but changes nothing.
 func (r *restoration) editManifest(ctx context.Context, change collections.Restore) (refused map[string]error, err error) {
 	direct := directWriter{bucket: r.bucket, change: change, refusedOver: map[string]uint64{}}
 	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
@@ -161,20 +163,22 @@ func (r *restoration) editManifest(ctx context.Context, change collections.Resto
 	return refused, err
 }
 
-// directWriter changes the collections on the engines, if no manager can. Package collections says
-// why that is safe beside a manager.
+// directWriter sends a new collections manifest straight to the engines, for cases in which no
+// manager can make the change. The documentation of package collections explains why this is safe
+// even if a manager is running.
 type directWriter struct {
 	bucket     *bucket
 	change     collections.Restore
 	hasWritten bool
-	// refusedOver records, by address, the UID of the manifest that a node had when it last refused
-	// one of ours.
+	// refusedOver has an entry for each node that has rejected our new manifest, keyed by address.
+	// The value is the UID of the node's own manifest at the time. If the node rejects us again and
+	// that UID hasn't changed, the cause isn't a race with another writer.
 	refusedOver map[string]uint64
 }
 
-// write sends the new manifest, the argument next, to one node after another, and stops at the
-// first failure. It sends nothing if the new manifest would remove a collection that another writer
-// has created on one of the nodes.
+// write sends the new manifest to the nodes one by one, and stops at the first failure. It sends
+// nothing if some node has a collection, created by somebody else, that the new manifest would
+// accidentally remove.
 func (d *directWriter) write(ctx context.Context, m *route.Map, all []nodeManifest, next collections.Manifest) error {
 	for _, its := range all {
 		kept, _, err := changed(its.Manifest, d.change)

@@ -23,11 +23,11 @@ var (
 	errReadable   = errors.New("that document is readable")
 )
 
-// pruner works on the copies of one bucket on one node.
+// pruner deletes the unreadable documents from one node's copies of a bucket.
 type pruner struct {
 	client *kv.Client
-	// A stream from the reader values makes the engine read each value from disk, so it runs into
-	// the damage. A stream from the reader keys doesn't.
+	// values streams whole documents, so the engine has to read each value from disk, and runs into
+	// any that are damaged. keys streams only the keys, which avoids the damage.
 	values, keys tailReader
 	saved        prunedKeys
 	deleted      int
@@ -60,7 +60,8 @@ func prune(ctx context.Context, node kv.Endpoint, what workercmd.Save, saved pru
 	return p.deleted, nil
 }
 
-// deleteFailing deletes the documents at which a copy's streams fail, from the last to the first.
+// deleteFailing deletes the unreadable documents that make a copy's DCP streams fail, in descending
+// order of seqno, until a stream succeeds.
 func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 	hasCompacted := false
 	for seqno := t.To; ; seqno-- {
@@ -76,10 +77,9 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 		}
 		err = p.deleteAt(ctx, t, seqno)
 		if errors.Is(err, errNoDocument) {
-			// The unreadable item is not a document. It may be the prepare of a durable write,
-			// which stays in the file with a second copy of the value. Compact the file, because a
-			// compaction drops a prepare without reading it. If the file has any other damage, the
-			// compaction fails.
+			// No document has this seqno. The unreadable item may be the prepare of a durable write,
+			// which stays in the file with its own copy of the value. Compaction drops a prepare without
+			// reading it, so compact the file. If the damage is anything else, the compaction fails.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
 			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
@@ -92,8 +92,8 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 	}
 }
 
-// deleteSkipped deletes the documents that an engine before 7.6.4 leaves out of its streams. The
-// copy would otherwise be found unreadable again.
+// deleteSkipped deletes the unreadable documents that don't make a stream fail, because engines
+// before 7.6.4 silently skip them. If they stayed, the copy would be reported as unreadable again.
 func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 	seqnos, err := p.skipped(ctx, t)
 	if err != nil {
@@ -109,7 +109,8 @@ func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 	return nil
 }
 
-// skipped returns the seqnos that a stream of keys has, but a stream of values leaves out.
+// skipped returns the seqnos of the documents that the engine silently skips in a normal stream. It
+// finds them by comparing that stream with a keys-only stream, which includes them.
 func (p *pruner) skipped(ctx context.Context, t workercmd.Tail) (seqnos []uint64, err error) {
 	defer p.keys.close()
 	defer p.values.close()
@@ -121,7 +122,8 @@ func (p *pruner) skipped(ctx context.Context, t workercmd.Tail) (seqnos []uint64
 	return seqnos, err
 }
 
-// seqnos is like read, but only yields the changes of documents, with nothing but their seqnos.
+// seqnos streams the same range as [tailReader.read], but yields only the seqno of each mutation
+// and deletion.
 func (r *tailReader) seqnos(ctx context.Context, t workercmd.Tail) iter.Seq2[verify.Document, error] {
 	return func(yield func(verify.Document, error) bool) {
 		for f, err := range r.read(ctx, t) {
@@ -139,7 +141,8 @@ func (r *tailReader) seqnos(ctx context.Context, t workercmd.Tail) iter.Seq2[ver
 	}
 }
 
-// keyAt returns the key of the document with a seqno, with its collection.
+// keyAt returns the key of the document that has the given seqno. The key is prefixed with its
+// collection's id.
 func (p *pruner) keyAt(ctx context.Context, t workercmd.Tail, seqno uint64) ([]byte, error) {
 	defer p.keys.close()
 	t.From = seqno - 1
@@ -166,9 +169,9 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	if err != nil {
 		return err
 	}
-	// A stream of keys doesn't include the CAS, so fetch it separately. Do that before the GET
-	// below checks that the document is unreadable. If a client writes the document after that
-	// check, the CAS no longer matches, and the deletion fails.
+	// The deletion needs the document's CAS, which a keys-only stream doesn't include. Fetch it
+	// before the GET below confirms that the document is unreadable. Then, if a client rewrites the
+	// document after the GET, the CAS is stale, and we can't delete the client's version.
 	cas, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: t.VB, Key: key})
 	if err != nil {
 		return fmt.Errorf("reading the document's metadata: %w", err)
@@ -187,13 +190,14 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	}
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
 	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
-		// The deletion has failed for one of two reasons:
-		//   - The document has extended attributes, so the engine tried to read the value in order
-		//     to keep the system attributes.
-		//   - The bucket has a minimum durability, so the deletion needs a majority of the copies.
+		// A plain DELETE fails in two cases:
+		//   - The document has extended attributes. The engine then tries to read the damaged value, to
+		//     keep its system attributes.
+		//   - The bucket has a minimum durability, and the deletion can't reach a majority of the
+		//     copies.
 		//
-		// SET_WITH_META has neither problem, so use it to write an empty version that has already
-		// expired.
+		// SET_WITH_META works in both, so use it to overwrite the document with an empty one that has
+		// already expired.
 		expired := write{change: change{key: key, expiry: 1}, vb: t.VB, step: opSetWithMeta, replaces: cas}
 		expired.rev = 2 // a rollback would take revision 1 for the key's first version
 		_, err = p.do(ctx, expired.request())

@@ -20,8 +20,9 @@ import (
 // Restoring all of a saved copy would also bring back the documents that clients have deleted
 // since.
 
-// pruneAndSave is [SaveDiverged] for the copies in what.Prune. It saves the keys in a new folder
-// under the folder parent. If parent is empty, it saves no keys.
+// pruneAndSave handles a [SaveDiverged] request that lists copies to prune. It deletes their
+// unreadable documents, and saves the keys of those documents in a new folder inside the given
+// parent folder. If the parent is "", the keys aren't saved.
 func pruneAndSave(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	manifest, err := manifestOfTails(ctx, node, workercmd.Save{Bucket: what.Bucket, Tails: what.Prune})
 	if err != nil {
@@ -54,7 +55,8 @@ func pruneAndSave(ctx context.Context, node kv.Endpoint, parent string, what wor
 	return saved, nil
 }
 
-// prunedKeys writes keys to files in a folder. It does nothing if the field folder is empty.
+// prunedKeys records the keys of the documents that pruning deletes, in one file per collection. If
+// it has no folder, it records nothing.
 type prunedKeys struct {
 	folder       string
 	byCollection map[uint32][]string
@@ -66,8 +68,8 @@ func (k prunedKeys) path(collection uint32) string {
 	return filepath.Join(k.folder, fmt.Sprintf("keys-%x.txt", collection))
 }
 
-// add saves a key, which begins with the ID of its collection, and returns once the key is on disk.
-// The function undo removes the key again.
+// add records a key, and returns once the key is on disk. The key must be prefixed with its
+// collection's ID. The returned function removes the key again.
 func (k prunedKeys) add(key []byte) (undo func() error, err error) {
 	collection, rest, err := mcbp.SplitCollection(key)
 	if err != nil {

@@ -31,8 +31,8 @@ const (
 type Restored struct {
 	// Backup is the number of the backup that is restored. It is 0 if the restore has not begun.
 	Backup int `json:"backup"`
-	// Since is only set by a catch-up. It is the number of the backup that the bucket equalled
-	// before. Release 0.9 added this field.
+	// Since is the number of the backup that the bucket equalled when a catch-up began. It is 0 for
+	// other restores. Release 0.9 added this field.
 	Since    int   `json:"since,omitempty"`
 	Restored int64 `json:"restored"`
 	// Removed counts the documents that the restore has deleted from the bucket because of
@@ -61,8 +61,9 @@ type Skipped struct {
 	Deleted    int64 `json:"deleted"`
 	Dropped    int64 `json:"dropped"`
 	Unselected int64 `json:"not_selected"`
-	// TooBig counts documents that exceed the bucket's size limit, and LeftOut those in collections
-	// that can't be created. Both make the restore fail at the end.
+	// TooBig counts the documents that exceed the bucket's size limit. LeftOut counts the documents
+	// whose collection can't be created. If there are any of either, the restore writes the other
+	// documents, and then fails.
 	TooBig  int64 `json:"too_big"`
 	LeftOut int64 `json:"left_out,omitempty"`
 }
@@ -191,12 +192,14 @@ type restoration struct {
 	collections map[uint32]*destination
 	counts      tally
 	tooBig      atomic.Pointer[[]byte]
-	// diskless, lww and maxTTL are the bucket's settings; maxTTL is in seconds. shortened counts
-	// the restored documents that expire earlier because of maxTTL.
+	// diskless, lww and maxTTL describe the target bucket: whether it has no disk, whether it
+	// resolves conflicts by last write wins, and its maximum TTL in seconds. shortened counts the
+	// restored documents whose expiry that maximum has cut short.
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64
-	// created and hasEvicted are [Restored].Collections and Evicted.
+	// created lists the collections that the restore has created. hasEvicted is set if the bucket is
+	// a cache, and has deleted documents to make room. Both are reported in [Restored].
 	created    []string
 	hasEvicted bool
 
@@ -205,7 +208,8 @@ type restoration struct {
 	receipts map[uint16]*receipt
 }
 
-// restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
+// restore writes the documents from one vbucket of the backup to the bucket. Each key is hashed
+// anew, so the documents may end up in any of the bucket's vbuckets.
 func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes writeConnections, files []locatedFile) error {
 	batch := make([]*write, 0, batchWrites)
 	size := 0
@@ -250,9 +254,9 @@ func (r *restoration) vbucketOf(c change) uint16 {
 
 func (r *restoration) wants(vb uint16) bool { return len(r.vbuckets) == 0 || r.vbuckets[vb] }
 
-// firstStep returns the first request to send for a change, or the outcome if no request is needed.
-// Unlike [Policy.firstStep], it also skips changes that are not selected, and those whose
-// collection the bucket lacks.
+// firstStep returns the opcode of the first request to send for a change. If no request is needed,
+// it returns the change's outcome instead. It extends [Policy.firstStep] by also skipping changes
+// that aren't selected, or whose collection doesn't exist in the bucket.
 func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode, outcome) {
 	step, skipped := r.policy.firstStep(c, now)
 	if !r.wants(vb) {
@@ -271,8 +275,8 @@ func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode
 	return step, undecided
 }
 
-// send sends the successive requests of each write in open until every write has an outcome. An
-// unanswered request is sent again.
+// send carries out a batch of writes. A write may take several requests, so send works in rounds
+// until every write has an outcome. Requests that get no reply are sent again.
 func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*write) error {
 	return r.bucket.retry(ctx, len(open), func(limited context.Context, m *route.Map) (int, error) {
 		if err := r.openReceipts(limited, m, open); err != nil {
@@ -312,7 +316,8 @@ func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*
 	})
 }
 
-// note counts an outcome, and adds the document's key to an error.
+// note adds the outcome of a write to the restore's counts. If the write had an error, note returns
+// it with the document's key added.
 func (r *restoration) note(w *write, result outcome, err error) error {
 	r.counts[result].Add(1)
 	if to := r.collections[w.collection]; result == restored && w.exceeds(to.limit, time.Now()) {
@@ -331,7 +336,8 @@ func (r *restoration) note(w *write, result outcome, err error) error {
 	return nil
 }
 
-// openReceipts records the history of each vbucket before the first write to it.
+// openReceipts creates a [receipt] for each vbucket that is about to get its first write. The
+// receipt records the vbucket's current UUID, from its failover log.
 func (r *restoration) openReceipts(ctx context.Context, m *route.Map, writes []*write) error {
 	unknown, logs := map[uint16]bool{}, map[uint16][]mcbp.FailoverEntry{}
 	r.mu.Lock()
@@ -374,9 +380,9 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 	return nil
 }
 
-// observe asks each copy of the vbuckets in open, once, whether it has stored the restore's writes.
-// It returns the part of open for which some copy has not confirmed that yet, and the reason for
-// one such copy.
+// observe asks every copy of the given vbuckets, once, whether it has stored the restore's writes.
+// It returns the receipts of the vbuckets for which some copy hasn't confirmed that yet. The error
+// describes one of those copies.
 func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {

@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// change is a version of a document, or its deletion. Key and value alias a frame.
+// change is a version of a document, or its deletion. The key and value point into the buffer of
+// the DCP frame that the change was parsed from.
 type change struct {
 	collection      uint32
 	key, value      []byte
@@ -47,7 +48,8 @@ func (c change) hasExpired(now time.Time) bool {
 	return !c.deleted && c.expiry != 0 && int64(c.expiry) <= now.Unix()
 }
 
-// asDeletion returns a plain deletion of the change's key.
+// asDeletion returns a deletion of the same key, without any value, extended attributes or
+// metadata.
 func (c change) asDeletion() change {
 	return change{collection: c.collection, key: c.key, deleted: true}
 }
@@ -102,14 +104,16 @@ type Policy struct {
 	// Into is the target collection; by default, the one with the same name. If it is set, the
 	// [Source] must select exactly one collection.
 	Into string
-	// WholeManifest restores the backup's manifest in one step, including its ids, provided that
-	// the bucket has never had collections. It also gives existing collections the maxTTL from the
-	// backup, if they have none.
+	// WholeManifest recreates all of the backup's scopes and collections in one step, with their
+	// original ids. That only works if the bucket has never had collections. WholeManifest also lets
+	// an existing collection that has no maxTTL get the one from the backup.
 	WholeManifest bool
 }
 
-// adjust returns the change to write for a key's final version. A CAS from the future is capped:
-// engines would either refuse it, or move the vbucket's clock ahead.
+// adjust turns the last version of a key in the backup into the change to write. With both
+// Overwrite and Delete, an expired document becomes a deletion. A CAS that lies in the future is
+// lowered to the present, because an engine would either refuse it, or move the vbucket's clock
+// ahead.
 func (p Policy) adjust(c change, now time.Time) change {
 	if p.Overwrite && p.Delete && c.hasExpired(now) {
 		c = c.asDeletion()
@@ -119,7 +123,8 @@ func (p Policy) adjust(c change, now time.Time) change {
 	return c
 }
 
-// firstStep returns the first request for a key's final version, or why there is none.
+// firstStep returns the opcode of the first request that restores the last version of a key. If
+// nothing needs to be sent, it returns an outcome that says why.
 func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	switch {
 	case c.deleted && !c.hasAttributes() && !p.Delete:
@@ -138,8 +143,8 @@ func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	return opAddWithMeta, undecided
 }
 
-// hasAttributes distinguishes a tombstone with content from a plain deletion. SDKs stage the
-// inserts of a transaction in such tombstones.
+// hasAttributes reports whether the change has extended attributes. For a deletion, that means that
+// the tombstone carries data: SDKs use such tombstones to stage the inserts of a transaction.
 func (c change) hasAttributes() bool { return c.datatype&mcbp.DatatypeXattr != 0 && len(c.value) > 0 }
 
 // outcomeOf returns the outcome of restoring a change. present says whether the bucket has a
@@ -160,20 +165,21 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 	return deleted
 }
 
-// write is a change that is being written to a bucket. Its key begins with the id of the target
-// collection.
+// write is a change that is being written to a bucket. Its key is prefixed with the id of the
+// target collection.
 //
-// Writing a document only if its key doesn't exist can take three requests:
-//   - ADD_WITH_META comes first. It asks for conflict resolution, because otherwise an engine with
-//     full eviction would not check its disk, and would overwrite an evicted document.
-//   - With conflict resolution, even an existing deletion makes the engine refuse the request,
-//     because the deletion has a higher revision. So after a refusal, GET_META reads the existing
-//     version.
-//   - If that version is a deletion or has expired, a third request replaces it, provided that its
-//     CAS is unchanged.
+// By default, a restore mustn't overwrite an existing document. Ensuring that can take three
+// requests:
+//  1. ADD_WITH_META tries to add the document. It asks for conflict resolution, because otherwise
+//     an engine with full eviction wouldn't check its disk, and would overwrite an evicted
+//     document.
+//  2. If the engine refuses, GET_META finds out what is in the way. It may just be a tombstone,
+//     whose higher revision has won the conflict resolution.
+//  3. If it is a tombstone or an expired document, a third request replaces it, provided that its
+//     CAS hasn't changed.
 //
-// A tombstone is restored in the same steps, using DEL_WITH_META. Its first request has metadata
-// that lose the conflict resolution against any existing version.
+// Restoring a tombstone takes the same steps, with DEL_WITH_META. There, the metadata of the first
+// request are chosen to lose the conflict resolution against any existing version.
 type write struct {
 	change
 
@@ -200,15 +206,16 @@ const (
 var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWithMeta, opDelWithMeta, mcbp.OpDelete}
 
 const (
-	// newCASWithoutResolution combines two options of SET_WITH_META: the engine generates a new
-	// CAS, and skips conflict resolution.
+	// newCASWithoutResolution is the pair of SET_WITH_META option flags that tell the engine to
+	// generate a new CAS and to skip conflict resolution.
 	newCASWithoutResolution = 0x0c
 	// forceAccept is an option that lww buckets require unless the engine generates the CAS. Other
 	// buckets reject the option.
 	forceAccept = 0x02
-	// casOffset is added to a restored document's CAS in the requests that can't ask the engine to
-	// generate a new CAS. A conditional write by a client that still holds the old CAS then fails,
-	// as it should. The offset is half the range of the CAS's logical counter, or about 33 µs.
+	// casOffset makes a restored document's CAS differ from the original, so that a conditional write
+	// by a client that still holds the old CAS fails, as it should. It is added in the requests that
+	// can't ask the engine to generate a new CAS. The offset is half the range of the CAS's logical
+	// counter, or about 33 µs.
 	casOffset = 1 << 15
 )
 
@@ -221,9 +228,8 @@ func (w *write) request() mcbp.Packet {
 	if w.deleted && w.replaces == 0 {
 		rev, cas = 1, casOffset
 	}
-	// For a tombstone, the engine takes the expiry field as the time of deletion. Our tombstones
-	// have an expiry of 0, which makes the engine use the current time, so it doesn't purge them at
-	// once.
+	// For a tombstone, the engine reads the expiry field as the time of deletion. We send 0, which
+	// stands for the current time, so that the engine doesn't purge the tombstone right away.
 	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
 	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
 	if w.step == opSetWithMeta || w.replaces != 0 {
@@ -303,9 +309,9 @@ type permanentError struct{ error }
 
 func (p permanentError) Unwrap() error { return p.error }
 
-// receipt tracks whether all copies of a vbucket have stored the documents that a restore wrote or
-// found there. Existing documents count too, because an earlier restore may have written them just
-// before it was killed.
+// receipt tracks whether every copy of a vbucket has stored the restored documents. That includes
+// the documents that this restore skipped because they already existed: an earlier restore may have
+// written them, and been killed before all copies had them.
 type receipt struct {
 	vb uint16
 	// uuid is the vbucket's UUID before the first write.

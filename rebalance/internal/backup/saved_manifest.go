@@ -17,15 +17,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
-// This file chooses the collections manifest that is saved with a backup. The choice matters,
-// because a collection that the manifest lacks counts as dropped, and so do its documents.
+// This file chooses the collections manifest to save with a backup, as the nodes may have different
+// ones. The choice matters: a restore assumes that any collection missing from this manifest was
+// dropped, and skips its documents.
 
-// untilDropped is how long a drop may take to reach all nodes before a backup warns about it.
+// untilDropped is how long a backup waits if only some nodes have a collection, in case the
+// collection is just being dropped. After that, the backup goes on with a warning.
 const untilDropped = 5 * time.Second
 
-// manifestOfNodes returns the newest of the nodes' manifests. It retries until that manifest is at
-// least as new as any that the backup's streams have mentioned, because an engine that has just
-// been restarted has an empty manifest.
+// manifestOfNodes returns the newest collections manifest that any node has. An engine that has
+// just restarted has an empty manifest, so the result could be outdated. It therefore retries until
+// the result is at least as new as every manifest that the backup's DCP streams have mentioned.
 func (c *creation) manifestOfNodes(ctx context.Context) (newest collections.Manifest, warnings []string, err error) {
 	var needed uint64
 	for _, v := range c.index.VBuckets {
@@ -51,8 +53,7 @@ func (c *creation) manifestOfNodes(ctx context.Context) (newest collections.Mani
 	return newest, warnings, err
 }
 
-// omittedBy returns the collections that some node has, but that are missing from the manifest in
-// the argument newest.
+// omittedBy returns the collections that appear in some node's manifest, but not in the newest one.
 func omittedBy(newest collections.Manifest, all []nodeManifest) (omitted []string) {
 	for _, its := range all {
 		for k := range its.Entries {
@@ -65,8 +66,9 @@ func omittedBy(newest collections.Manifest, all []nodeManifest) (omitted []strin
 	return slices.Compact(omitted)
 }
 
-// manifestOfCopies returns a manifest with the collections of all active copies. While the bucket
-// has a conflict of collections, some of those collections may be in no node's manifest.
+// manifestOfCopies builds a manifest by asking every active vbucket which collections it has. This
+// is for a bucket whose nodes disagree about collections, where a vbucket may have collections that
+// no node's manifest lists.
 func (c *creation) manifestOfCopies(ctx context.Context) (collections.Manifest, []string, error) {
 	var mu sync.Mutex
 	all := collections.Manifest{Entries: map[collections.Key]collections.Settings{}}

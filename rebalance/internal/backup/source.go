@@ -21,15 +21,17 @@ type Source struct {
 	Folder string
 	// Backup is the number of a backup; 0 means the newest that isn't unfinished.
 	Backup int
-	// Collections are names such as shop.orders; none means all.
+	// Keys and Prefixes limit the selection to the documents whose key is in Keys, or begins with one
+	// of the Prefixes. If both are empty, all keys are selected. A key in Keys that the backup lacks
+	// causes an error, but only after the other documents have been processed.
 	Collections []string
 	// Unless both are empty, Keys and Prefixes select the documents whose key is in Keys or begins
 	// with one of the Prefixes. If the backup lacks one of the Keys, the others are still
 	// processed, but an error is returned.
 	Keys     map[string]bool
 	Prefixes []string
-	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin.
-	// The result is still an error.
+	// SkipDamaged goes ahead even if some files are damaged, and leaves out their vbuckets. The
+	// operation still returns an error at the end.
 	SkipDamaged bool
 	// Warn gets each warning as soon as it is known. It may be nil.
 	Warn func(text string)
@@ -39,21 +41,22 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries lists the folder's backups up to the chosen one. chain is the chosen backup with
-	// those that it builds on, or nil if different vbuckets come from different backups.
+	// entries lists the folder's backups, up to and including the chosen one. chain is the part of
+	// that list that a restore needs: the chosen backup, and those that it builds on. chain is nil if
+	// different vbuckets are read from different backups.
 	entries []entry
 	chain   chain
 	// lacking is an error that lists the vbuckets that are in no backup.
 	lacking error
-	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged
-	// files of the other vbuckets.
+	// vbuckets lists the vbuckets to read: those that have at least one file, and no damaged one.
+	// damage is an error that names the damaged files, or nil.
 	vbuckets []sourceVBucket
 	damage   error
-	// empty records which vbuckets have no files in the backup.
+	// empty is true for each vbucket that has no files in the backup, and so no documents.
 	empty map[int]bool
-	// The embedded layout has the collections that existed at the end of the backup; any other
-	// collection had been dropped by then. selected has the names of the collections that the
-	// [Source] selects, by id.
+	// layout has the collections that existed when the backup finished. Any other collection in its
+	// files had been dropped by then. selected maps the id of each collection that the [Source]
+	// selects to its name.
 	layout
 	selected map[uint32]string
 	// unfinished is the number of a newer backup that was passed over, or 0.
@@ -122,8 +125,9 @@ func (s *source) selectCollections() {
 	})
 }
 
-// check verifies the files of the given vbuckets, and selects those vbuckets for reading. If only
-// Keys are wanted, and all are in the vbuckets that they hash to, it leaves out the others.
+// check verifies the files of the given vbuckets, and sets s.vbuckets to those that are to be read.
+// If the [Source] only selects individual keys, check skips the vbuckets that those keys don't hash
+// to, provided that it finds all of the keys in the others.
 func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progress) error {
 	if err := s.readManifest(); err != nil {
 		return err
@@ -168,9 +172,10 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 	return nil
 }
 
-// vbucketsOfKeys returns the vbuckets that the selected keys hash to. The caller reads these twice,
-// first to check that they have the keys. So if they are more than half of all vbuckets, narrowing
-// the selection saves no work, and vbucketsOfKeys returns all.
+// vbucketsOfKeys narrows a list of vbuckets down to those that the selected keys hash to. It
+// returns the whole list if more than half would remain. Narrowing would then save nothing, because
+// the caller reads the narrowed list twice: once to check that it has the keys, and once to use
+// them.
 func (s *source) vbucketsOfKeys(all []sourceVBucket) []sourceVBucket {
 	if len(s.Keys) == 0 || len(s.Prefixes) > 0 || len(s.index.VBuckets) == 0 {
 		return all
@@ -218,10 +223,12 @@ func (s *source) warnf(format string, args ...any) {
 // collection's hexadecimal id follows it.
 const unknownScope = "_unknown."
 
-// nameUnknown makes up names for the collections that occur in the changes, but are missing from
-// the manifest. It only does so for a backup of one node's diverged changes. In such a backup, a
-// missing collection was not necessarily dropped, because older releases could save the manifest of
-// an engine that had forgotten its collections.
+// nameUnknown invents names for collections that have documents in the backup, but are missing from
+// its manifest, so that they don't count as dropped.
+//
+// It only does so if the backup holds the diverged changes of a node (see [SaveDiverged]). Older
+// releases could save such a backup with the manifest of an engine that had forgotten its
+// collections.
 func (s *source) nameUnknown(ctx context.Context) error {
 	if s.index.Node == "" {
 		return nil
@@ -265,7 +272,8 @@ func (s *source) upToChosen() ([]entry, error) {
 	return nil, fmt.Errorf("%s has no backup %d", s.Folder, s.Backup)
 }
 
-// skipReason says why a change is left out, or returns undecided.
+// skipReason returns the reason for skipping a change: its collection was dropped, or the [Source]
+// doesn't select it. If there is no such reason, it returns the outcome [undecided].
 func (s *source) skipReason(c change) outcome {
 	hasPrefix := func(prefix string) bool { return bytes.HasPrefix(c.key, []byte(prefix)) }
 	switch {
@@ -301,7 +309,8 @@ func (s *source) missingKeys() error {
 		s.number, count, len(s.Keys), strings.Join(slices.Sorted(maps.Values(s.selected)), ", "), strings.Join(missing, ", "))
 }
 
-// skippedError is the error for the vbuckets that were left out, if any were.
+// skippedError returns an error that lists the vbuckets that had to be left out, because their
+// files are damaged or no backup has them. It returns nil if there are none.
 func (s *source) skippedError() error {
 	if s.damage == nil {
 		return s.lacking

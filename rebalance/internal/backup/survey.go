@@ -95,8 +95,8 @@ type Contents struct {
 	KeyBytes, ValueBytes int64
 }
 
-// Measure reads a backup, and describes what a restore into a new bucket would write. That bucket
-// need not exist. maxTTL is the maximum TTL that it will have.
+// Measure reads a backup, and reports what restoring it into a new, empty bucket with the given
+// maximum TTL would write. It contacts no bucket, so it can be called before the bucket is created.
 func Measure(ctx context.Context, from Source, maxTTL time.Duration, progress Progress) (Contents, error) {
 	s, err := from.open(ctx, progress)
 	if err != nil {

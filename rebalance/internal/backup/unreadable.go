@@ -11,14 +11,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// This file finds the unreadable documents in a copy. An engine ends a stream at the first document
-// that it can't read, but doesn't say which one that is. The last change that arrived doesn't show
-// it either, because the engine drops the changes that it had read but not sent yet. What is
-// certain is that a stream fails if and only if it starts before the last unreadable document. So a
-// binary search over the stream's start finds that document.
+// This file finds the unreadable documents in a copy of a vbucket.
+//
+// An engine ends a DCP stream when it hits a document that it can't read, but doesn't say which
+// one. The last change received is no clue either, because the engine discards the changes that it
+// had read but not yet sent. However, a stream fails if and only if an unreadable document comes
+// after its start seqno. So a binary search over the start seqno finds the last unreadable
+// document.
 
-// fails reports whether a stream of the tail t fails because of an unreadable document, if it
-// starts after the given seqno.
+// fails streams a copy from just after the given seqno up to t.To, and reports whether the stream
+// fails because of an unreadable document.
 func (r *tailReader) fails(ctx context.Context, t workercmd.Tail, after uint64) (bool, error) {
 	t.From = after
 	for _, err := range r.read(ctx, t) {
@@ -49,11 +51,12 @@ func (r *tailReader) lastUnreadable(ctx context.Context, t workercmd.Tail, limit
 	return limit, nil
 }
 
-// salvage is like read, but gets what it can from a damaged copy. If the stream fails at an
-// unreadable document, salvage sets *isPartial, and continues after the last unreadable document.
+// salvage is like [tailReader.read], but rescues what it can from a damaged copy. If the stream
+// fails at an unreadable document, salvage skips ahead to just after the last unreadable document,
+// and sets *isPartial.
 //
-// It also works if the engine can't write the copy's changes to disk, which happens if the index in
-// the copy's file is damaged.
+// It also copes with a copy whose changes the engine can't write to disk, as happens when the index
+// in the copy's file is damaged.
 func (r *tailReader) salvage(ctx context.Context, t workercmd.Tail, isPartial *bool) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		r.cannotFlush = r.flushesFail(ctx, t)
@@ -77,9 +80,9 @@ func (r *tailReader) salvage(ctx context.Context, t workercmd.Tail, isPartial *b
 	}
 }
 
-// flushesFail reports whether a copy can't be written to disk. The sign is that its persisted seqno
-// stays below the end of the tail, while the engine's count of failed writes grows. A disk that is
-// only slow, or that hangs, causes no failed writes.
+// flushesFail reports whether the engine is failing to write a copy's changes to disk. It concludes
+// this if the copy's persisted seqno stays below t.To, while the engine's count of failed writes
+// keeps growing. A disk that is merely slow, or that hangs, doesn't raise that count.
 func (r *tailReader) flushesFail(ctx context.Context, t workercmd.Tail) bool {
 	if r.connect(ctx) != nil { // the reading reports that
 		return false

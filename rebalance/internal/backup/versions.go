@@ -18,11 +18,12 @@ const keysInMemory = 200_000
 // keyHash is long enough to rule out collisions.
 type keyHash [16]byte
 
-// finalVersions yields the last change of each key of a vbucket.
+// finalVersions yields the last change of each key in a vbucket.
 //
-// The function replay supplies the vbucket's changes, oldest first, and count is their number. It
-// is called twice, and must yield the same changes both times. If count exceeds inMemory, the keys
-// are partitioned by hash, and the parts are spilled to a temporary file.
+// The first argument must produce the vbucket's changes, oldest first. It is called twice, and must
+// produce the same changes both times. The next two arguments are the number of changes, and how
+// many keys may be held in memory. If there are more changes than that, the keys are partitioned by
+// hash, and spilled to a temporary file.
 func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemory int, yield func(mcbp.Frame) error) error {
 	last, outdated := make(map[keyHash]int, min(count, inMemory)), make([]byte, count/8+1) // a bit for each change
 	note := func(key keyHash, at int) error {
@@ -57,14 +58,19 @@ func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemo
 }
 
 const (
-	// recordSize is the size of a record, which consists of a key's hash and the number of its
-	// change. All records in a block belong to the same part.
+	// recordSize and blockSize describe the temporary file of [inParts]. A record is the hash of a
+	// key, followed by the change's position in the input. Records are written in blocks, each of
+	// which belongs to a single partition.
 	recordSize = len(keyHash{}) + 8
 	blockSize  = 512 * recordSize
 )
 
-// inParts yields the changes from all, one part at a time. All changes of a key are in the same
-// part, and keep their order. begin is called before each part.
+// inParts splits a sequence of changes into partitions by the hash of their keys, and replays it
+// one partition at a time. All changes of a key are thus in the same partition, in their original
+// order.
+//
+// The three functions are, in order: the source of the changes, a callback that runs before each
+// partition, and a callback for each change.
 func inParts(parts int, all func(each func(keyHash, int) error) error, begin func(), each func(keyHash, int) error) (err error) {
 	file, err := os.CreateTemp("", "shearpin-keys-")
 	if err != nil {

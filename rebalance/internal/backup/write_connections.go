@@ -49,11 +49,13 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 	if err != nil {
 		return err
 	}
-	// Make sure that the new connection is to the bucket that m describes, and not to a later
-	// bucket of the same name. Attempt passes in the router's own connection as the argument
-	// checked, and fails if that connection is to a different bucket. Deleting a bucket closes its
-	// connections. So if that connection still answers a NOOP, the new connection is to the same
-	// bucket. The attempt also fails if the node can't grant the features.
+	// The bucket may have been deleted and recreated under the same name since we got the map, so
+	// make sure that the new connection is to the right one. Attempt hands us the router's own
+	// connection, which it has verified to be to the map's bucket. Deleting the bucket would have
+	// closed that connection. So if it still answers a NOOP, the bucket still exists, and the new
+	// connection is to it too.
+	//
+	// The attempt also fails if the node doesn't grant the HELLO features that we need.
 	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, checked *kv.Client) error {
 		if _, err := checked.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop}); err != nil {
 			return err

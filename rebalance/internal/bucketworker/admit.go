@@ -9,27 +9,32 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// After a restart, an engine's copies revert to their states on disk: a copy may lack writes, and
-// an outdated copy may be active again. Each restart therefore begins a new incarnation of the
-// bucket, and a command must only reach the incarnation that its sender has checked.
+// This file keeps commands from reaching an engine that has restarted without the sender's
+// knowledge.
 //
-// A repair ensures that by naming the incarnation in its commands. The commands of a move name
-// none, and instead require that the bucket admits clients. After a restart, only a repair admits
-// clients again, so a bucket that admits them has been checked.
+// A restart reverts an engine's copies to their state on disk: a copy may lack writes, and an
+// outdated copy may be active again. So each restart begins a new "incarnation" of the bucket, and
+// a command must only reach an incarnation that has been checked. There are two ways to ensure
+// that:
+//   - The commands of a janitor's repair name the incarnation that the janitor has checked.
+//   - The commands of a vbucket move require that the bucket accepts client traffic. After a
+//     restart, only a repair enables traffic again, so such a bucket has been checked.
 
-// connector returns the connection to use for one command. That connection doesn't reconnect.
+// connector returns the engine connection to use for one command. The connection doesn't reconnect
+// if it breaks, so the command can't reach an engine that has restarted in the meantime.
 type connector func(context.Context) (engineconn.KV, error)
 
-// repairConnector is the connector for the commands of a repair.
+// repairConnector returns the [connector] for a command that is part of a repair. If the token
+// names an incarnation of the bucket, the connector fails if the engine has restarted since.
 func (w *worker) repairConnector(t workercmd.Token) connector {
 	return func(ctx context.Context) (engineconn.KV, error) {
 		return engineconn.PinIncarnation(ctx, w.nodes.main, t.Load)
 	}
 }
 
-// moveConnector returns the connection for one command of a move. It fails if the bucket doesn't
-// admit clients, which means that the engine has restarted. A move may notice that restart before
-// the rebalancer does, so the error is the same that the rebalancer would report.
+// moveConnector is the [connector] for the commands of a vbucket move. It fails if the bucket
+// doesn't accept client traffic, which means that the engine has restarted. It returns the same
+// error that the rebalancer reports for a restart, because either of the two may notice it first.
 func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	node, _, err := w.nodes.main.Pin(ctx)
 	if err != nil {
@@ -42,22 +47,22 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading detects a restart of the engine when a command doesn't say which incarnation of the
-// bucket it expects. That happens if the manager or the engine has no ID for the incarnation.
+// firstReading detects that the engine has restarted since the manager first read its vbuckets'
+// states in the current epoch. It is a fallback for commands that carry no ID of the bucket's
+// incarnation, because the manager or the engine has none.
 //
-// A restart breaks all connections. So firstReading remembers the connection on which the copies
-// were first read in this epoch, by storing the channel that is closed when that connection breaks.
-// It is safe for concurrent use.
+// A restart breaks all connections. So firstReading keeps a channel that is closed when the
+// connection of that first read breaks. It is safe for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }
 
-// forget clears the remembered connection. It must be called when an epoch begins, so that only
-// restarts after the new epoch's first reading of the copies are detected.
+// forget clears the remembered connection. Call it when a new epoch begins, so that an engine
+// restart only counts if it happens after the vbuckets' states have been read in that epoch.
 func (r *firstReading) forget() { r.lost.Store(nil) }
 
-// note remembers the current connection to node, unless one is remembered already. It must be
-// called before the copies are read, so that no restart after that reading goes unnoticed.
+// note remembers the current connection to the engine, unless one is remembered already. Call it
+// before reading the vbuckets' states, so that a restart just after the read can't go unnoticed.
 func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
 	lost, err := node.Connected(ctx)
 	if err == nil {

@@ -35,13 +35,13 @@ const (
 	demoteInterval = 200 * time.Millisecond
 )
 
-// Demote sets a node's copies to dead after other nodes have taken over. First it stops the
-// bucket's supervision tree and all streams into the node's engine, because a takeover still in
-// progress could make a copy active again.
+// Demote sets the given vbuckets to the dead state on a node, after other nodes have taken them
+// over. It first stops the bucket's supervision tree for that node, and all streams into the node,
+// because a takeover still in progress could make a copy active again.
 //
-// The argument wait limits how long Demote waits for the node. If the node hasn't answered by then,
-// Demote returns, and the attempts continue in the background. They end when Demote is called
-// again, when the supervision tree is started again, or when the manager is gone.
+// If the node doesn't answer within the given duration, Demote returns, but keeps trying in the
+// background. These attempts stop when Demote is called again, the supervision tree is started
+// again, or the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := p.endDemotion(ctx, bucket, node)
 	_, err := p.Stop(ctx, bucket, node)
@@ -97,8 +97,8 @@ type demotion struct {
 	bucket, node string
 	vbs          []uint16
 	replications Replications
-	// callerErr is the Err method of the context that was passed to [Pool.Demote]. If that context
-	// has already ended when the process starts, the start fails.
+	// callerErr reports whether the context of the [Pool.Demote] call has ended. The process refuses
+	// to start if it has.
 	callerErr func() error
 
 	// done is closed at the end. The fields below are valid from then on.

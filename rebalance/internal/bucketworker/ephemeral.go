@@ -9,12 +9,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// An ephemeral bucket has no disk, so an engine reports a persisted seqno of 0 for its copies, as
-// if their disk had stalled. The worker instead treats all changes in such a copy as persisted, as
-// the engine's own SEQNO_PERSISTENCE does.
+// An ephemeral bucket has no disk, so the engine reports a persisted seqno of 0 for its copies,
+// which looks like a stalled disk. The worker hides this by treating all changes in such a copy as
+// persisted, as the engine's own SEQNO_PERSISTENCE command does.
 //
-// That is safe because a restart can't leave such a copy with only its older changes. It loses the
-// whole copy, and a missing copy is known to have lost everything.
+// That is safe. The persisted seqno normally matters because a restart may silently take a copy
+// back to it. But a restart destroys an ephemeral copy altogether, and a missing copy is known to
+// have lost everything.
 
 // bucketKind caches whether the bucket on a connection is ephemeral. The value can't become stale,
 // because a restart of the engine closes the connection.
@@ -23,12 +24,12 @@ type bucketKind struct {
 	ephemeral bool
 }
 
-// ephemeralCopies corrects the readings of an ephemeral bucket. It is safe for concurrent use.
+// ephemeralCopies makes the copies of an ephemeral bucket look fully persisted, by adjusting the
+// seqnos that the engine reports. It is safe for concurrent use.
 type ephemeralCopies struct{ known atomic.Pointer[bucketKind] }
 
-// correct raises the persisted seqnos in a reading of the copies to their high seqnos, if the
-// bucket is ephemeral. The argument client is the connection that the reading came from. If it is
-// nil, nothing is corrected.
+// correct sets each copy's persisted seqno to its high seqno, if the bucket is ephemeral. Pass the
+// connection over which the copies' states were read. If that is nil, correct does nothing.
 func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies map[uint16]kv.VBucketInfo) error {
 	if client == nil || !nothingPersisted(copies) {
 		return nil
@@ -58,12 +59,12 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 	return kind.ephemeral, nil
 }
 
-// noteBuilt reads the state of an ephemeral copy that a move has just built, and gives it to the
-// [snapshotTracker]. The argument reached is the seqno that the move has waited for.
+// noteBuilt tells the [snapshotTracker] about an ephemeral copy that a move has just built, and has
+// seen reach the given seqno. It reads the copy's current state for that.
 //
-// The tracker needs an earlier reading to prove how complete a copy is. The next regular poll may
-// come too late to provide one: by then the copy may have been added to the map, and its active may
-// have been lost.
+// The tracker proves how complete a copy is by comparing it with an earlier state, so it needs one
+// on record. That can't wait for the next regular poll: by then the copy may be in the map, and its
+// active may already be lost.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
@@ -77,9 +78,9 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// The copy is only known to be complete up to the seqno that the move has waited for. It
-		// may not be complete up to info.High, because the next snapshot may begin while the engine
-		// puts its answer together.
+		// Only record the copy as complete up to the seqno that the move waited for. info.High may be
+		// in the middle of a snapshot even though SnapshotEnd is 0, because a new snapshot can begin
+		// while the engine assembles its reply.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err

@@ -18,10 +18,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The type downloads manages the copying of vbuckets as files. It enforces the rules that protect
-// an engine, such as the limit on concurrent downloads. It does so by asking the engine which
-// downloads are running, so the rules also cover downloads that an earlier manager has left
-// running.
+// The downloads type coordinates the moves in which an engine downloads a vbucket's file from
+// another node, instead of receiving it over DCP. It enforces the rules that protect the engine,
+// such as the limit on concurrent downloads. It asks the engine which downloads are running, so the
+// rules also cover those that an earlier manager started.
 type downloads struct {
 	// conn is a separate connection for the commands about files. If those commands hang, the move
 	// can then still continue with DCP on the worker's main connection.
@@ -48,8 +48,9 @@ const stallTimeout = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
-// recordQueued is called for a download that has to wait. It records received, the engine's count
-// of downloaded bytes, and returns errStalled if that count has not changed for stallTimeout.
+// recordQueued detects that a download is stuck in the queue behind others that make no progress.
+// Each time the download has to wait, call it with the engine's total of downloaded bytes. It
+// returns errStalled if that total hasn't changed for stallTimeout.
 func (d *downloads) recordQueued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -70,9 +71,9 @@ const (
 // command answers with its current status.
 func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
-// withClient calls f with the client of the connection conn. It doesn't check whether the engine
-// has restarted, so f may reach any incarnation of the bucket. It doesn't call f if the context in
-// the argument fence has ended by the time the connection is up.
+// withClient connects over conn, and calls f with the resulting client. It doesn't check whether
+// the engine has restarted. The second context only prevents the call: if it has ended by the time
+// the connection is up, f isn't called.
 func (w *worker) withClient(
 	ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error,
 ) error {
@@ -86,7 +87,8 @@ func (w *worker) withClient(
 	})
 }
 
-// onFiles is [worker.withClient] on the connection for files.
+// onFiles calls [worker.withClient] with the separate connection that is reserved for commands
+// about vbucket files.
 func (w *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
 	err := w.withClient(ctx, fence, w.nodes.files.conn, c, f)
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -98,9 +100,9 @@ func (w *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func
 
 var errStillDownloading = errors.New("an earlier download of the vbucket is still running")
 
-// release makes the engine release its file snapshot of vb, but fails if the snapshot is still
-// being downloaded. Releasing it wouldn't stop that download, but only hide it, and a second
-// download would then write into the same file.
+// release makes the engine release its snapshot of a vbucket's files. It returns an error instead
+// if the engine is still downloading that snapshot. Releasing it wouldn't stop the download, only
+// hide it, and a second download would then write into the same file.
 func release(ctx context.Context, engine *kv.Client, vb uint16) error {
 	switch status, err := engine.SnapshotStatus(ctx, vb); {
 	case err != nil || status == kv.SnapshotNone:
@@ -173,8 +175,9 @@ func (w *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 	return answer, err
 }
 
-// start starts a download as soon as the engine can accept another one. The second context limits
-// the wait for that: if it ends first, start returns false.
+// start waits until the engine is below its limit of concurrent downloads, and then starts
+// downloading a vbucket. The second context only limits the wait. If it ends first, start returns
+// false without an error.
 func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb uint16, source kv.Endpoint) (started bool, err error) {
 	select {
 	case d.starting <- struct{}{}:
@@ -246,8 +249,8 @@ func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err er
 	return bytes, err
 }
 
-// loadGrace is how long an engine may go on loading downloaded files after the command's epoch or
-// the worker has ended.
+// loadGrace is how long the worker keeps the connection open for an engine that is still loading
+// downloaded files, after the command was superseded by a new epoch or the worker has stopped.
 const loadGrace = 5 * time.Second
 
 // loadFiles makes the engine load the downloaded files. It uses a dedicated connection, which

@@ -32,37 +32,36 @@ import (
 // reading every [rereadInterval], even of an idle bucket.
 
 const (
-	// idleAfter is how long an engine must keep reporting the same state for a bucket's copies
-	// before that bucket counts as idle. Only for an idle bucket does the worker try the cheap list
-	// of seqnos first. For a busy bucket that list would rarely match, and so would just be an
-	// extra query.
+	// idleAfter is how long the state of a bucket's copies must stay the same before the bucket
+	// counts as idle. For an idle bucket, the worker first fetches just the seqnos, which is cheap,
+	// and skips the full query if they haven't changed. For a busy bucket that would rarely succeed,
+	// and only add a query.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
-	// sharedFor is how long the result of a poll of the copies stays usable for the health checks,
-	// which then needn't query the engine themselves. The health checks are scheduled to run just
-	// after each poll.
+	// sharedFor is how long the health checks may rely on the worker's last poll of the copies,
+	// instead of querying the engine themselves. They are scheduled to run just after each poll.
 	sharedFor = time.Second
 )
 
-// reading is an engine's report of its copies, and the worker's state at that time. It
-// is never changed.
+// reading is the result of one full query of the engine for the state of a bucket's copies. It also
+// records the worker's connection, commands and replications at that time. It is immutable.
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// The field commands says how many of the worker's commands had begun, and how many had ended,
-	// at the time when the engine was asked.
+	// commands holds the number of commands that the worker had started and finished when it sent the
+	// query.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
-	// seqnos is what the engine's cheap list of seqnos must look like while these copies are
-	// unchanged. It is only set once a reading has repeated the previous one.
+	// seqnos is the reply to expect from a cheap, seqnos-only query for as long as the copies don't
+	// change. It is only set if this reading found the same state as the previous one.
 	seqnos seqnos
 }
 
 type commandCount struct{ begun, ended uint64 }
 
-// follows reports whether there has been no command, new connection or new stream since
-// an earlier reading.
+// follows reports whether the worker has done nothing since an earlier reading that could have
+// changed the copies: it has run no command, and has the same connection and the same DCP streams.
 func (r reading) follows(earlier reading) bool {
 	return r.client == earlier.client && r.commands == earlier.commands &&
 		r.commands.begun == r.commands.ended && sameStreams(r.links, earlier.links)
@@ -74,9 +73,9 @@ func sameStreams(a, b []dcp.ReplicationStatus) bool {
 	})
 }
 
-// isSettled reports whether any change of the copies would show in the engine's list of seqnos.
-// That is so if every copy is an active or a replica, is not in the middle of a snapshot, and has
-// everything on disk.
+// isSettled reports whether the copies are in a state that can't change without their seqnos
+// changing too, so that polling only the seqnos is enough. That requires every copy to be an active
+// or a replica, not to be in the middle of a snapshot, and to have all its changes on disk.
 func (r reading) isSettled() bool {
 	for _, info := range r.copies {
 		listed := info.State == mcbp.VBucketActive || info.State == mcbp.VBucketReplica
@@ -104,10 +103,10 @@ type idleDetector struct {
 	mu       sync.Mutex
 	commands commandCount
 	last     reading
-	// since is when the engine first gave the answer that is stored in the field last.
+	// since is when the copies were first seen in the state that the last reading shows.
 	since time.Time
-	// confirmed is the start time of the latest poll that found the same copies as the
-	// last reading.
+	// confirmed is when the copies were last seen to be still in the state that the last reading
+	// shows. It is taken at the start of the poll.
 	confirmed time.Time
 }
 
@@ -124,8 +123,9 @@ func (d *idleDetector) noteCommand() (ended func()) {
 	}
 }
 
-// begin starts a reading. If the bucket has been idle, it also returns the last reading. The caller
-// may reuse that one, if the engine's list of seqnos still matches it.
+// begin is called before the engine is asked for the state of its copies, and returns a new reading
+// for the caller to fill in. If the bucket has been idle, it also returns the previous reading. The
+// caller may then fetch only the seqnos, and reuse the previous reading if they haven't changed.
 func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, idle *reading) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -135,14 +135,14 @@ func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, id
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// isIdle reports whether the engine has reported the same copies for at least idleAfter, and the
-// worker has begun no command since the last report. The caller must hold d.mu.
+// isIdle reports whether the state of the copies has stayed the same for at least idleAfter, and
+// the worker has started no command since it last read that state. The caller must hold d.mu.
 func (d *idleDetector) isIdle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }
 
-// confirm records that the engine's copies still matched r when the engine was queried; asked is
-// the time of that query.
+// confirm records that an earlier reading was still accurate at the given time, when the engine was
+// last queried.
 func (d *idleDetector) confirm(r reading, asked time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -161,8 +161,9 @@ func (d *idleDetector) idleSince(now time.Time) time.Time {
 	return d.since
 }
 
-// record stores a complete reading, and returns its copies. If the bucket is idle, it returns the
-// same map as for the previous reading.
+// record stores the result of a full query as the latest reading, and returns the state of its
+// copies. If the bucket is idle and nothing has changed, it returns the very same Go map as last
+// time, rather than an equal one.
 func (d *idleDetector) record(now time.Time, r reading) map[uint16]kv.VBucketInfo {
 	d.mu.Lock()
 	defer d.mu.Unlock()

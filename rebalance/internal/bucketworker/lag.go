@@ -13,18 +13,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Once an active is lost, it is too late to find out how far its replicas were behind. The manager
-// knows that from its polls of the active, but it may be lost together with the active. So a worker
-// in an agent keeps its own record. It polls the seqnos of the nodes that it replicates from, and
-// reports how recently each replica had all of its active's changes.
+// This file measures how far replicas lag behind their actives.
+//
+// A failover needs that information, but can't get it from an active that is already lost. The
+// manager knows it from its own polls, but may be lost together with the active. So a worker that
+// runs in an agent keeps its own record. It polls the seqnos of the nodes that it replicates from,
+// and reports how long ago each replica last had all of its active's changes.
 
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// lagOffset is how long after each of the manager's polls the worker polls its producers. Both poll
-// at fixed ticks of the clock, so the offset stays the same. It is chosen so that the manager
-// learns of an unresponsive producer at once: if a producer misses one poll, the lag already
-// exceeds [minLag] at the manager's next poll.
+// lagOffset is the delay between the manager's poll of the worker and the worker's next poll of its
+// producers. Both poll at fixed ticks of the clock, so the delay never drifts.
+//
+// The value lets the manager learn of an unresponsive producer without delay. If the producer
+// misses a single poll, the reported lag is already above [minLag] when the manager next asks.
 const lagOffset = 750 * time.Millisecond
 
 // minLag is the smallest lag that is reported. Any smaller lag is rounded up to it, so that the
@@ -37,9 +40,9 @@ type position struct {
 	seqno uint64
 }
 
-// positions holds the seqno of each vbucket's active at the last two polls, the newer one first.
-// The seqnos are kept after the vbucket's stream has ended, because a failover first ends the
-// stream, and then needs them to compare the copies.
+// positions records each active's seqno at the last two polls, newest first, by vbucket. An entry
+// is kept after the vbucket's DCP stream has ended, because a failover ends the stream first, and
+// only then asks how far behind each replica is.
 type positions struct {
 	mu sync.Mutex
 	of map[uint16][2]position
@@ -54,11 +57,12 @@ func (p *positions) add(vb uint16, newest position) {
 	p.of[vb] = [2]position{newest, p.of[vb][0]}
 }
 
-// lag returns the value of [workercmd.Copy].Lag for the replica of vb. The argument complete is the
+// lag returns how far the replica of vb lags behind its active, for [workercmd.Copy].Lag, given the
 // seqno up to which the replica is complete.
 //
-// Two seqnos of the active are on record, each with the time of its poll. The result is the age of
-// the newest of them that the replica has reached, or 0 if it has reached neither.
+// It compares that seqno with the active's seqnos at the last two polls. The result is the time
+// since the latest poll whose seqno the replica has reached. If it has reached neither, the result
+// is 0, which means unknown.
 func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -105,8 +109,9 @@ func (w *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	})
 }
 
-// connectProducers opens and closes connections, so that the map producers has one for each node
-// that the given streams come from, at that node's current address, and no others.
+// connectProducers updates the given map of connections to match the given streams. Afterwards, the
+// map has one connection for each node that a stream comes from, at the node's current address. All
+// other connections are closed.
 func (w *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
 	wanted := map[string]string{} // addresses
 	for _, node := range streams {
@@ -136,7 +141,8 @@ type producer struct {
 	engineconn.KV
 	addr   string
 	seqnos seqnoLister
-	// ready is the client on which the node was seen to admit clients, if any.
+	// ready is the connection on which the node was found to accept client traffic, or nil. The check
+	// is repeated for each new connection, because the engine may have restarted.
 	ready *kv.Client
 	// timedOut is set if the last poll timed out.
 	timedOut bool
@@ -149,10 +155,10 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		// Reset the connection after two timeouts in a row, because it may hang permanently. Don't
-		// reset it after the first timeout, which may just mean that the link is slow. A new
-		// connection has no backlog, so its poll would succeed, and hide the slow link before the
-		// manager has seen the lag.
+		// After two timeouts in a row, reconnect, because the connection may be stuck for good. Don't
+		// reconnect after the first, which may just mean that the network is slow. A new connection has
+		// no backlog, so its poll would succeed, and hide the slow network before the manager has seen
+		// the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()
@@ -160,8 +166,8 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// Don't report the seqnos of a restarted engine until it admits clients. They would replace
-		// the seqnos that were recorded before the restart, which the manager needs until then.
+		// The engine may have restarted, so ignore its seqnos until it accepts client traffic again.
+		// Until then the manager needs the seqnos from before the restart, which these would overwrite.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

@@ -10,12 +10,14 @@ import (
 // epoch may run. Commands for the same vbucket run in order, and commands for different vbuckets
 // run concurrently. The machine has no goroutine, clock or socket.
 type machine struct {
-	// prepared is the current epoch, whose commands may run. If it is 0, only reads are allowed.
+	// prepared is the current epoch. Only commands that carry this epoch may change anything. While
+	// it is 0, only reads are allowed.
 	prepared uint64
 	// The field preparing is the next epoch, which begins once the commands of older epochs have
 	// ended. It is 0 if no epoch is being prepared.
 	preparing uint64
-	// settled means that the replications have accepted the next epoch, and refuse lower ones.
+	// settled is set once the replications have switched to the epoch that is being prepared, and so
+	// refuse requests from older epochs.
 	settled bool
 	waiting []int // callers waiting for the epoch that is being prepared
 	// suspended means that the manager that began the current epoch is gone, so its commands are
@@ -38,13 +40,14 @@ type (
 		ID      int
 		Command workercmd.Change
 	}
-	// answerCaller answers without running anything. A nil error means success.
+	// answerCaller replies to the caller with the given ID, without running a command. A nil Err
+	// reports success.
 	answerCaller struct {
 		ID  int
 		Err error
 	}
-	// settleReplications makes the replications accept an epoch and no lower one. The result is
-	// reported to machine.handleReplicationsSettled.
+	// settleReplications switches the replications to a new epoch, after which they refuse requests
+	// from older ones. The result is reported to machine.handleReplicationsSettled.
 	settleReplications struct{ Epoch uint64 }
 	// armGrace starts a timer for [workercmd.Limits.Grace]. When it fires, the process calls
 	// machine.graceOver with this epoch.
@@ -63,7 +66,8 @@ func (armGrace) isEffect()           {}
 func (resetNode) isEffect()          {}
 func (nowServing) isEffect()         {}
 
-// newestEpoch returns the highest known epoch.
+// newestEpoch returns the epoch that the worker is switching to or, if there is none, the current
+// epoch.
 func (m *machine) newestEpoch() uint64 { return max(m.prepared, m.preparing) }
 
 // submit accepts a command.
@@ -90,8 +94,9 @@ func (m *machine) start() (effects []effect) {
 	return effects
 }
 
-// handleCommandEnd records that a command has ended, and returns the effects that were waiting for
-// that. They don't include the answer to the command's caller, which the [process] sends itself.
+// handleCommandEnd records that a command has ended, and returns what can happen as a result:
+// starting queued commands, or completing a switch to a new epoch. The reply to the command's
+// caller isn't among these effects, because the [process] sends it itself.
 func (m *machine) handleCommandEnd(id int) []effect {
 	m.queue.Ended(id)
 	return append(m.start(), m.finishPreparing()...)
@@ -118,8 +123,8 @@ func (m *machine) replace() { m.suspended, m.replaced = true, true }
 // unless it has been replaced meanwhile.
 func (m *machine) resume() { m.suspended = m.replaced }
 
-// prepare accepts a request to switch to an epoch. The request is answered once all work of lower
-// epochs has ended.
+// prepare handles a manager's request to switch to a new epoch. The caller only gets its reply once
+// all commands of older epochs have ended.
 func (m *machine) prepare(id int, epoch uint64) []effect {
 	switch {
 	case epoch == 0 || epoch < m.newestEpoch():
@@ -146,7 +151,8 @@ func (m *machine) prepare(id int, epoch uint64) []effect {
 	return append(effects, settleReplications{Epoch: epoch}, armGrace{Epoch: epoch})
 }
 
-// handleReplicationsSettled handles the result of settleReplications.
+// handleReplicationsSettled continues the switch to a new epoch, once the replications have either
+// accepted that epoch or failed to (see [settleReplications]).
 func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 	if epoch != m.preparing {
 		return nil
@@ -155,8 +161,8 @@ func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 		m.settled = true
 		return m.finishPreparing()
 	}
-	// The replications have not accepted the epoch, so they may still be working on lower ones.
-	// Refuse all changes until a manager has successfully switched to an epoch.
+	// The replications have failed to switch to the new epoch, so they may still be acting on
+	// requests from older ones. Refuse all changes until a later switch succeeds.
 	m.prepared, m.preparing = 0, 0
 	return m.answerWaiting(err)
 }

@@ -18,8 +18,8 @@ type Options struct {
 	System    *actors.System
 	Dial      engineconn.Dial
 	Replicate Replicate
-	// Endpoint returns a node's endpoint. It is passed to engines that download files from the
-	// node, and is used to detect a change of the node's address.
+	// Endpoint returns how to connect to a node. Workers pass the result to an engine that is to
+	// download files from that node. They also use it to notice that the node's address has changed.
 	Endpoint func(node string) (kv.Endpoint, bool)
 	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose
 	// workers outlive a manager.

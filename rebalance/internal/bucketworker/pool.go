@@ -27,8 +27,9 @@ type Pool struct {
 	Options
 
 	mu sync.Mutex
-	// trees has the replications of each worker's supervision tree. The pool counts their traffic
-	// directly, rather than asking a process, because the throttle needs current numbers.
+	// trees holds the replications in each worker's supervision tree. The pool reads their traffic
+	// counters directly, rather than by messaging a process, because throttling a rebalance needs
+	// up-to-date numbers.
 	trees map[bucketOnNode]Replications
 	// demotions are the names of the processes that [Pool.Demote] has started. Some may have ended.
 	demotions map[string]bool
@@ -111,7 +112,8 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 			return true, nil
 		}
 		if errors.Is(err, supervisor.ErrAlreadyPresent) {
-			// A Stop was interrupted between terminating the tree and deleting it.
+			// The supervisor still lists the tree, because an earlier Stop terminated it, but was
+			// interrupted before deleting it. Delete it now, and try again.
 			if err := supervisor.DeleteChild(ctx, p.System.Whereis(poolName), spec.ID); err != nil &&
 				!errors.Is(err, supervisor.ErrNotFound) {
 				return false, err
@@ -130,9 +132,11 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 	}
 }
 
-// tree describes the supervision tree of a bucket on a node. If the replications restart, they
-// forget the current epoch. So the worker restarts with them, and accepts no changes until a
-// manager sends it a new [workercmd.Prepare].
+// tree returns the specification of the supervision tree for a bucket on a node: the replications,
+// followed by the worker that controls them.
+//
+// If the replications crash and restart, they forget the current epoch. So the worker is restarted
+// with them, and refuses all changes until a manager announces an epoch with [workercmd.Prepare].
 func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, error) {
 	child, handle, err := p.Replicate(bucket, node, s)
 	if err != nil {
@@ -157,13 +161,13 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 // more than the tree needs to close its connections.
 const stopTimeout = 10 * time.Second
 
-// Stop ends the supervision tree of bucket on node, if there is one. It returns, by vbucket, the
-// seqno up to which the node may have confirmed durable writes. It closes the connections without
-// sending the node anything.
+// Stop stops the supervision tree of a bucket on a node, if there is one. It closes the tree's
+// connections without sending the node anything. It returns, for each vbucket, the highest seqno up
+// to which the node may have acknowledged durable writes to the active.
 //
-// If ctx ends first, Stop fails, but the tree is still stopped in the background. The stop can't be
-// abandoned halfway, because its first step permanently keeps the replications from confirming any
-// more writes. A tree that kept running after that could never replicate again.
+// If ctx ends first, Stop returns an error, but the tree is still stopped in the background.
+// Stopping can't be abandoned halfway: its first step permanently bars the replications from
+// acknowledging writes, so they could never work again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error
@@ -240,9 +244,9 @@ func (p *Pool) register(bucket, node string, r Replications) {
 	p.trees[at] = r
 }
 
-// unregister removes the replications of a worker, and returns how far they may have confirmed
-// durable writes. Their connections may take a moment to close, but confirm no further writes
-// meanwhile.
+// unregister removes a worker's replications from the pool, and bars them from acknowledging any
+// more durable writes, even though their connections may take a moment to close. It returns, for
+// each vbucket, the highest seqno that they may have acknowledged.
 func (p *Pool) unregister(bucket, node string) (confirmed workercmd.Confirmed) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -299,9 +303,11 @@ func (p *Pool) Returned(node string) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Returned(node) })
 }
 
-// Expect tells the metrics which replications a bucket should have according to the given chains.
-// An expected replication counts as down even if it was never requested. That happens if its node
-// has been away since the manager started. If chains is nil, no replications are expected.
+// Expect tells the metrics which replications a bucket should have according to its chains. Nil
+// chains mean none.
+//
+// This lets the metrics count a replication as down even if it was never started, as happens if its
+// node has been unreachable ever since the manager started.
 func (p *Pool) Expect(bucket string, chains vbmap.Map) {
 	producers := Producers(chains)
 	p.each(func(at bucketOnNode, r Replications) {
@@ -387,7 +393,8 @@ func (p *Pool) Heard() map[string]time.Time {
 	return last
 }
 
-// Carried returns the total traffic of moves in bytes. It never decreases.
+// Carried returns the total number of bytes that have been replicated for vbucket moves. It never
+// decreases.
 func (p *Pool) Carried() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -25,7 +25,7 @@ import (
 const (
 	// quick is the timeout for requests that need no node.
 	quick = 10 * time.Second
-	// long is the timeout for requests that nodes have to carry out.
+	// long is the timeout for requests that have to wait for the KV nodes.
 	long = client.Longest
 )
 

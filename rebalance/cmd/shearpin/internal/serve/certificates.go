@@ -28,8 +28,8 @@ const (
 	handshakeTimeout  = 5 * time.Second
 )
 
-// expiries returns the expiry times of this manager's certificate chains. If this manager is the
-// leader, the result also includes the chains of etcd's members.
+// expiries returns when this manager's certificate chains expire. On the leader, it also covers the
+// certificate chains that etcd's members present.
 func (m *Manager) expiries() []cluster.CertificateExpiry {
 	own, _ := m.checkOwnFiles() // fitness reports the error
 	if members := m.etcdCertificates.Load(); members != nil {

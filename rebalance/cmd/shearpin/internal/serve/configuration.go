@@ -172,10 +172,11 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after a reload. It normally omits the buckets that the
-// previous configuration also listed, because if such a bucket is missing, a command has deleted it
-// on purpose. But while the manager is still creating the configured buckets, newBuckets returns
-// all of them.
+// newBuckets returns the buckets to create after the configuration has been reloaded.
+//
+// Normally these are only the buckets that were added to the file. If a bucket from the previous
+// file doesn't exist, somebody has deleted it on purpose. But while the manager is still busy
+// creating the previous file's buckets, newBuckets returns every bucket in the new file.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {

@@ -21,7 +21,8 @@ import (
 // whose buckets haven't been created has nothing to rebalance, and so looks balanced. Callers must
 // therefore be told that the buckets are missing.
 
-// pendingBucket is the bucket that is being created, and why that has failed so far.
+// pendingBucket names the configured bucket that the manager is trying to create, and holds the
+// error of the last attempt.
 type pendingBucket struct {
 	bucket string
 	err    error
@@ -46,8 +47,9 @@ func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.Bucket
 	return missing
 }
 
-// whyNotCreated returns why a bucket could not be created, and which node is to blame. It prefers
-// the reason in the node's status.
+// whyNotCreated explains why creating a bucket failed with err, and names the node to blame. If any
+// nodes are down, it reports why they are down instead of err, unless a maintenance window
+// prevented the creation.
 func (m *Manager) whyNotCreated(err error) (node, reason string) {
 	var reasons []string
 	if !errors.Is(err, errMaintenance) {
@@ -109,9 +111,9 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// A request that names no buckets is refused if no bucket exists yet. The exception is a
-	// request that says which nodes to keep or remove, because it may remove the very node that
-	// keeps the buckets from being created.
+	// A request that names no buckets applies to all of them, so refuse it if none has been created
+	// yet. But let it through if it says which nodes to keep or remove: it may remove the very node
+	// that prevents the buckets from being created.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {

@@ -43,8 +43,8 @@ func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer
 	}
 }
 
-// diagnose sends one part as text. If the part is incomplete, because a node hangs, a
-// header says so.
+// diagnose serves one part of a bug report, as plain text. If only some of the text could be
+// collected, for example because a node hangs, a response header says so.
 func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	parts := m.diagnostics()
 	write, known := parts[r.PathValue("part")]

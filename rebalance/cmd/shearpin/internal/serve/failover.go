@@ -141,7 +141,8 @@ func (m *Manager) addBack(ctx context.Context, r *http.Request, in client.AddBac
 	return done, err
 }
 
-// autoFailoverAfter carries out a command, and answers with the state of automatic failover.
+// autoFailoverAfter returns a handler that calls the given method of the cluster, and then responds
+// with the state of automatic failover.
 func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Context) error) jsonHandler {
 	return withoutBody(func(ctx context.Context, _ *http.Request) (rebalance.AutoFailover, error) {
 		err := command(m.cluster, ctx)

@@ -84,10 +84,11 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.next.ServeHTTP(w, r)
 }
 
-// check returns the reason for refusing r, or nil. On the unix socket, the Host header is only
-// checked for requests from browsers. A browser can reach the socket if ssh has forwarded a port to
-// it. The check is then needed because the socket requires no token, and any web site can point its
-// domain name at the forwarded port.
+// check returns the reason for refusing r, or nil.
+//
+// On the unix socket, it only checks the Host header if the request comes from a browser. A browser
+// can reach the socket through a port that ssh forwards. The socket requires no token, so without
+// the check any web site could use the API by pointing its own domain name at that port.
 func (g *guard) check(r *http.Request) *client.Problem {
 	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || (g.access == nil && !fromBrowser(r)), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
@@ -102,9 +103,11 @@ func (g *guard) check(r *http.Request) *client.Problem {
 	return nil
 }
 
-// fromBrowser reports whether a request on the unix socket may come from a browser. A page's script
-// can change the User-Agent header, but not the Connection header or the port in the Host header.
-// Other clients have no reason to put a port in Host.
+// fromBrowser reports whether a request on the unix socket may come from a browser.
+//
+// The User-Agent header isn't enough to tell, because a page's script can change it. So a request
+// also counts if it has "Connection: keep-alive" and a port in its Host header. A script can change
+// neither, and other clients of a unix socket have no reason to name a port.
 func fromBrowser(r *http.Request) bool {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||

@@ -23,8 +23,9 @@ import (
 // standbys, which answer probes and refuse commands. A former leader never becomes a standby again:
 // it exits, so that none of its state is left over.
 
-// openFailureDelay is how long a leader that cannot open the cluster keeps its lease, so that the
-// managers don't fail in quick succession.
+// openFailureDelay is how long a new leader waits before giving up its lease if it fails to open
+// the cluster. Without the delay, one manager after another would take over and fail in quick
+// succession.
 const openFailureDelay = 10 * time.Second
 
 // startStandby answers on the control API at once, and opens the cluster as soon as
@@ -63,11 +64,13 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	return nil
 }
 
-// obstacle is a reason why this manager is not the cluster's leader.
+// obstacle describes what keeps this manager from being the cluster's leader.
 type obstacle struct {
-	// kind is one of the values of [client.Problem].Obstacle; empty means ObstacleOther. For every
-	// other kind, the field text mustn't change, because shearpin commands before 1.3 recognise the
-	// kind by that text.
+	// kind classifies the obstacle, with a value of [client.Problem].Obstacle. Empty means
+	// ObstacleOther.
+	//
+	// Don't reword the text that goes with any other kind: shearpin commands before 1.3 recognise the
+	// kind by its text.
 	kind  string
 	text  string
 	since time.Time
@@ -108,7 +111,8 @@ func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 	return nil
 }
 
-// openLeased opens the cluster with the latest configuration.
+// openLeased opens the cluster, using the latest configuration, once this manager has won the lease
+// in etcd and so has become the leader.
 func (m *Manager) openLeased(ctx context.Context, etcdStore *etcd.Store, self client.Manager, log *slog.Logger) error {
 	m.configuration.reloading.Lock()
 	defer m.configuration.reloading.Unlock()
@@ -187,8 +191,8 @@ func (m *Manager) notLeader(details bool) error {
 		if details && h.err != nil {
 			text += ": " + h.err.Error()
 		}
-		// only reveal the leader's URL if it is a configured one, because the page
-		// sends its token there
+		// The web page sends its token to the leader's URL, so only pass on a URL that the
+		// configuration lists.
 		if details && slices.Contains(m.configuration.current().Managers, h.leader) {
 			leader = h.leader
 		}

@@ -57,9 +57,9 @@ type Manager struct {
 	// lostButAnswering lists the machines that a recovery has declared lost, but whose addresses
 	// still accept connections. It is nil while no lost machines are being watched.
 	lostButAnswering atomic.Pointer[[]rebalance.Node]
-	// standbyCertificates lists the standbys' chains that expire soon, and etcdCertificates all the
-	// chains that etcd's members present. Both are nil unless this manager is the leader and its
-	// store is in etcd.
+	// standbyCertificates lists the standby managers' certificate chains that expire soon.
+	// etcdCertificates lists the certificate chains of all etcd members. Both are nil unless this
+	// manager is the leader and its store is in etcd.
 	standbyCertificates atomic.Pointer[[]client.ManagerCertificate]
 	etcdCertificates    atomic.Pointer[[]cluster.CertificateExpiry]
 
@@ -86,8 +86,9 @@ type Manager struct {
 	// creating is the configured bucket that is being created; nil if none is left.
 	creating   atomic.Pointer[pendingBucket]
 	allCreated sync.Once
-	// starts counts reloads and rebalances that are being started. streams counts the clients that
-	// follow a rebalance.
+	// starts and streams let Close wait for work in progress. The first counts the calls that are
+	// reloading the configuration or starting a rebalance. The second counts the clients that are
+	// receiving a rebalance's progress.
 	starts, streams sync.WaitGroup
 
 	mu        sync.Mutex // keeps the wait groups from growing once closing is closed

@@ -20,8 +20,8 @@ func (m *Manager) newLive() *page.Live {
 	})
 }
 
-// streamLive serves the stream of a page. It ends when tokens are replaced, so that the browser has
-// to authenticate again.
+// streamLive streams live updates to the web page in a browser. The stream ends when the manager's
+// tokens are replaced, so that the browser has to authenticate again.
 func (m *Manager) streamLive(w http.ResponseWriter, r *http.Request) {
 	c := callerOf(r.Context())
 	m.live.Stream(w, r, page.Viewer{

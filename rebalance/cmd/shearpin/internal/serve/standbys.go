@@ -9,11 +9,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// roster lists the running managers. It also has what is needed to decide which of them belong to
-// the cluster, such as the URLs in the configuration.
+// roster is the leader's view of the managers: which ones are running, and which ones the
+// configuration lists. The leader uses it to decide which running managers belong to the cluster.
 type roster struct {
-	// leader is the profile of this manager. leaderURL is this manager's URL in the field listed,
-	// or "" if it has none there.
+	// leader is what this manager, the leader, advertises about itself. leaderURL is its URL in the
+	// configured list of managers, or "" if the list doesn't include it.
 	leader    etcd.Profile
 	leaderURL string
 	// listed holds the URLs of the managers that the configuration names.
@@ -21,7 +21,8 @@ type roster struct {
 	waiting, retired []etcd.Standby
 }
 
-// classify separates the standbys from the managers that don't belong to the cluster.
+// classify sorts the other running managers into the cluster's standbys, and strays that don't
+// belong to the cluster, such as a manager on a retired machine.
 func (r roster) classify() (standbys []client.Manager, strays []client.StrayManager) {
 	standbys = []client.Manager{}
 	stray := func(s etcd.Standby, reason string) {
@@ -52,9 +53,9 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 	return standbys, strays
 }
 
-// isTaken reports whether url belongs to the leader, or to a waiting standby that has an ID. Such a
-// manager is known to be a current one, whereas a standby without an ID could be on a retired
-// machine.
+// isTaken reports whether url is used by a manager that is known not to be retired: the leader, or
+// a waiting standby that reports an ID. Managers are retired by ID, so a standby whose release is
+// too old to report one could be on a retired machine.
 func (r roster) isTaken(url string) bool {
 	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
 }

@@ -67,9 +67,11 @@ func openStore(ctx context.Context, c *config.Config, log *slog.Logger) (options
 	return options, nil
 }
 
-// checkStore refuses a store that belongs to another cluster. With etcd, the configured nodes are
-// only used to seed a new store, so checkStore removes them from options if the store is already
-// seeded.
+// checkStore returns an error if the store belongs to another cluster.
+//
+// For a store in etcd, it also reports whether the store has already been populated from a
+// configuration. If so, it clears options.Nodes, because the configured nodes only serve to
+// populate a new store.
 func checkStore(ctx context.Context, c *config.Config, options *rebalance.Config) (seeded bool, err error) {
 	if err := nodes.CheckOwner(ctx, options.Store, options.Name, options.Nodes); err != nil || c.Etcd == nil {
 		return false, err

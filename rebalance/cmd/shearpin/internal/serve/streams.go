@@ -132,8 +132,9 @@ func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 // eventsAhead is how many events are buffered for a slow client.
 const eventsAhead = 256
 
-// events writes the event log after a given event, one object per line. With follow it continues
-// with new events until the client leaves.
+// events serves the event log, one JSON object per line, starting after the event that the query
+// names. If the query has the "follow" option, it goes on to stream new events until the client
+// disconnects.
 func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	since, follow, err := parseEventsQuery(r)
 	if err != nil {

@@ -34,7 +34,8 @@ type surveyResult struct {
 	began time.Time
 }
 
-// withAge returns the result with its current age, or nil if there is none.
+// withAge returns the result of the check, with Age set to the time since the check began. It
+// returns nil if s is nil.
 func (s *surveyResult) withAge() *client.Managers {
 	if s == nil {
 		return nil

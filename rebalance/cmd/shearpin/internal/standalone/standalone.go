@@ -147,7 +147,8 @@ func (s source) Engines(_ context.Context, bucket string) ([]mgmt.Engine, error)
 	return []mgmt.Engine{{Addr: s.Node.Addr(), Name: s.Node.Name(), Stats: s.Node.Statistics(bucket)}}, nil
 }
 
-// watchInterval is the interval at which the node is polled for clients that follow a map.
+// watchInterval is how often the node is polled on behalf of clients that are waiting for changes
+// to a bucket's map.
 const watchInterval = time.Second
 
 func (s source) Watch(ctx context.Context, _ string) (<-chan store.Change, error) {

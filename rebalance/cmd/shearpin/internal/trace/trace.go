@@ -44,9 +44,9 @@ func (t *Trace) Handler() slog.Handler {
 	}
 }
 
-// handler makes each record's time relative to the start of the trace. The conversion can't wait
-// for the JSON handler, which drops the monotonic clock reading. The function [rename] later prints
-// the relative time in nanoseconds.
+// handler wraps the JSON handler, and replaces each record's time with the time since the trace
+// began, which [rename] later prints in nanoseconds. The subtraction must happen here, because it
+// needs the monotonic clock reading, and the JSON handler strips that.
 type handler struct {
 	start time.Time
 	slog.Handler
@@ -102,7 +102,7 @@ type lineWriter struct {
 	mu  sync.Mutex
 	w   io.Writer
 	buf *bufio.Writer // keeps its first error
-	// flushTimer flushes the oldest buffered line.
+	// flushTimer flushes the buffer once its oldest line has waited for flushAfter.
 	flushTimer *time.Timer
 	closed     bool
 	// err is the result of Close.

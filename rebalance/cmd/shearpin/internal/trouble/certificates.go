@@ -19,9 +19,9 @@ func certificates(s client.Status, now time.Time) (found []Finding) {
 		}
 		return found
 	}
-	// firstKey maps a certificate's fingerprint to the configuration key under which the
-	// certificate is mentioned. The configuration key is empty if a node's warning already mentions
-	// the certificate.
+	// Mention each certificate only once. firstKey maps a certificate's fingerprint to the first
+	// configuration key that uses it. A certificate that a node's warning already mentions maps to
+	// "", so that it is skipped below.
 	firstKey := map[string]string{}
 	for _, w := range s.Warnings {
 		firstKey[w.Fingerprint] = ""

@@ -34,18 +34,22 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// cure holds the facts that determine the advice for a copy that differs or is unreadable. Copies
-// with equal cures are covered by one recommended command. The fields keep and outside are node
-// names, as in [cluster.DifferingCopies].
+// cure is the key by which differing or unreadable copies are grouped: a single recommended command
+// can repair all copies that have the same cure.
+//
+// The field keep names the node whose copy should be kept, if that is known. The field outside
+// names a node that has left the vbucket's chain, but may have the correct copy. See
+// [cluster.DifferingCopies].
 type cure struct {
 	keep, outside string
-	// holders names the nodes that have the vbucket's copies. It is only set if the operator has to
-	// choose whose copy to keep. One recommended command covers several vbuckets, and the chosen
-	// node needs a copy of each of them. So vbuckets with different holders need separate commands.
+	// holders names the nodes that have copies of the vbucket. It is only set if the operator has to
+	// choose one of these nodes. The choice applies to all vbuckets in the recommended command, so
+	// only vbuckets on the same nodes can share a command.
 	holders string
 }
 
-// copyGroup lists the vbuckets that one recommended command covers, and the names of their copies.
+// copyGroup is a set of vbuckets that a single recommended command can repair. The field names
+// describes their affected copies, as in "vb 7 on n1".
 type copyGroup struct {
 	cure
 	vbs   []uint16

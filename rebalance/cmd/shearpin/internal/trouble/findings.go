@@ -63,8 +63,9 @@ func ClientProblems(problems []cluster.HealthProblem) []Finding {
 	return each(Critical, append(advice.Once(names, onEngines), others...))
 }
 
-// Contested returns findings about the members whose KV engines are the subject of a conflict. The
-// findings explain why the manager leaves those members unchanged.
+// Contested returns findings that explain why the manager leaves some members alone: their KV
+// engine belongs to another cluster, is a member under two names, or has documents from a time when
+// it ran without a manager.
 func Contested(members []cluster.ContestedMember) []Finding {
 	names, reasons := make([]string, len(members)), make([]string, len(members))
 	for i, m := range members {
@@ -203,7 +204,8 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 	return found
 }
 
-// Unflushed warns of nodes that have missed a flush.
+// Unflushed returns the warning for nodes that were unreachable when a bucket was flushed, and may
+// still be accepting writes that the flush will erase.
 func Unflushed(nodes []string) string {
 	return advice.And(nodes) +
 		" may still serve clients. Writes that are acknowledged there will be erased as soon as the manager regains contact"
@@ -231,8 +233,8 @@ func Configuration(s client.Status) (found []Finding) {
 	return found
 }
 
-// hasFinding reports whether another finding already explains the node's trouble: either a conflict
-// over its KV engine, or a problem with its agent.
+// hasFinding reports whether the node has a problem that is reported separately: a conflict over
+// its KV engine (see [Contested]), or a problem with its agent.
 func hasFinding(s cluster.Status, node string) bool {
 	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return m.Node == node }) ||
 		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == node && n.Agent != nil && n.Agent.Reason != "" })

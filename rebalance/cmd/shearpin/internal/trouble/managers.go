@@ -103,8 +103,8 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// ManagerAdvice returns advice on how to get back to three managers. It refers to a machine by the
-// name of the node that shares a host with the machine's manager or etcd member.
+// ManagerAdvice returns advice on how to get back to three working managers. If a manager or etcd
+// member is down, the advice calls its machine by the name of the KV node on the same host.
 func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
 	if m == nil {
 		return nil

@@ -38,8 +38,8 @@ func goneWithCopies(s cluster.Status) (names []string) {
 	return names
 }
 
-// split divides the problems of a bucket into those that are caused by the nodes that are down, and
-// the rest.
+// split divides a bucket's status in two. The first result has the problems that are explained by
+// the given nodes being down. The second has everything else.
 func split(b cluster.BucketStatus, down []string) (explained, rest cluster.BucketStatus) {
 	explained, rest = cluster.BucketStatus{Name: b.Name, BucketSettings: b.BucketSettings}, b
 	if len(down) == 0 {
@@ -81,8 +81,8 @@ func wordsOf(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
 }
 
-// namedBuckets is the largest number of buckets for which the same problem is listed
-// bucket by bucket.
+// namedBuckets is how many buckets with the same problem are reported by name. If more buckets have
+// the problem, they are summarised together.
 const namedBuckets = 2
 
 // consequences describes how the buckets are affected by the nodes that are down.

@@ -11,9 +11,10 @@ import (
 // recognise those failovers by it, so it mustn't change.
 const RestartReason = "rolling restart"
 
-// allowForRestart returns the manager's advice, plus advice on how to finish a rolling restart that
-// is unfinished. If that restart has taken a node out, the usual advice to add the node back or to
-// rebalance is removed, because following it would leave the restart half done.
+// allowForRestart returns the advice in the status, adapted to an unfinished rolling restart, if
+// there is one. It adds advice on how to finish the restart. If the restart has failed a node over,
+// it also removes the usual advice to add that node back or to rebalance, which would leave the
+// restart half done.
 func allowForRestart(s cluster.Status) []cluster.Remedy {
 	out := takenOut(s)
 	if out == "" && !s.RollingRestart.Unfinished {
@@ -42,9 +43,8 @@ func restartFlags(restart cluster.RollingRestart) (flags []string) {
 // takenOut returns the node that a rolling restart has failed over, or "".
 func takenOut(s cluster.Status) string {
 	candidates := []string{s.RollingRestart.Node}
-	// If the command or the manager is older than 1.3, the record of the rolling restart doesn't
-	// name the node. The last report may name it instead, if that report is about the restart's
-	// graceful failover.
+	// Before 1.3, the record of a rolling restart didn't name the node. Fall back on the cluster's
+	// last report, if that is about a graceful failover that the restart requested.
 	if last := s.LastReport; s.RollingRestart.Node == "" && last != nil &&
 		last.Type == cluster.GracefulFailoverType && last.Reason == RestartReason {
 		candidates = last.Nodes.Eject

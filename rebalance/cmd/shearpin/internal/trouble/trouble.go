@@ -35,17 +35,17 @@ var mostUrgentFirst = []Level{Critical, Warning, Note}
 type Finding struct {
 	Level Level  `json:"level"`
 	Text  string `json:"text"`
-	// Cause lists the layers of an error, outermost first. Details are the items of a list that
-	// Text introduces.
+	// Cause is the chain of wrapped errors behind the finding, outermost first. Details is a list to
+	// show below Text.
 	Cause   []string `json:"cause,omitempty"`
 	Details []string `json:"details,omitempty"`
 	// Example is one of the affected vbuckets. The operator can learn what to do by asking the
 	// manager to explain that vbucket.
 	Example *VBucket `json:"example,omitempty"`
 
-	// The fields vbuckets and condition are set if Text only says that some number of a bucket's
-	// vbuckets are in some condition. These fields allow the finding to be merged with the findings
-	// of other buckets.
+	// vbuckets and condition are only set for a finding such as "orders: 12 vbuckets without an
+	// active", where they are 12 and "without an active". They allow the findings of several buckets
+	// with the same condition to be merged.
 	vbuckets  int
 	condition string
 }
@@ -68,9 +68,12 @@ func vbucketFinding(level Level, bucket string, vbuckets int, condition string) 
 	return f
 }
 
-// Buckets collects the findings of all buckets, except for the consequences of the [Outage]. If
-// many buckets are in the same condition, they are reported in one finding, because the condition
-// has a single cause, such as a failover.
+// Buckets calls the given function for each bucket, and collects the findings that it returns. The
+// function doesn't see the problems that are caused by nodes being down, because [Outage] reports
+// those.
+//
+// If many buckets have vbuckets in the same condition, such as too few replicas, their findings are
+// merged into one, because they have a common cause, such as a failover.
 func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found []Finding) {
 	var all []Finding
 	buckets, vbuckets := map[string]int{}, map[string]int{}
@@ -117,8 +120,9 @@ type Report struct {
 	Advice   []cluster.Remedy `json:"advice"`
 }
 
-// Of builds a report from the status s and from broken, the replications that are not up. It also
-// includes, as sentences, the information that the terminal shows in tables.
+// Of builds the report for a cluster from its status and the list of replications that are not up.
+// The report is self-contained: it also has findings for the problems that the terminal would show
+// in tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
 	down, others := goneWithCopies(s.Status), s.Status
@@ -163,9 +167,9 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	return r
 }
 
-// Advice returns the advice in the status s, adapted to any unfinished rolling restart or
-// replacement of machines. If it recommends a rebalance, the result begins with advice on what must
-// be fixed before that rebalance.
+// Advice returns the manager's advice from the status, with two adjustments:
+//   - It takes account of an unfinished rolling restart or replacement of machines.
+//   - If a rebalance is recommended, anything that must be fixed before that rebalance comes first.
 func Advice(s cluster.Status) []cluster.Remedy {
 	s.Advice = allowForRestart(s)
 	if s.Replacement.Unfinished {
@@ -177,8 +181,9 @@ func Advice(s cluster.Status) []cluster.Remedy {
 	return s.Advice
 }
 
-// chooseCopyFirst advises the operator to decide whether to keep a node's diverged copies, because
-// a rebalance that would overwrite them is refused. It returns nil if there is nothing to decide.
+// chooseCopyFirst returns advice for a node that has diverged copies, which are copies with changes
+// that their actives lack. A rebalance refuses to overwrite them, so the operator must first decide
+// whether to keep them. It returns nil if no such decision is pending.
 func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
 	for _, b := range s.Buckets {
 		for _, c := range b.KeptChanges {
@@ -194,8 +199,8 @@ func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
 	return nil
 }
 
-// fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a
-// bucket, as engine 7.6 does with the files of 8.0.
+// fixEngineFirst returns advice to fix an engine if the last rebalance failed because that engine
+// refused to load a bucket. For example, engine 7.6 refuses files that 8.0 has written.
 func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
 	if last == nil {
 		return nil
@@ -207,7 +212,8 @@ func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
 	return []cluster.Remedy{{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}}
 }
 
-// olderLoadError finds [cluster.Report].LoadError in the causes of a report from before 1.3.
+// olderLoadError returns why an engine refused to load a bucket, or "". It searches the error texts
+// of a report, because managers before 1.3 don't set [cluster.Report].LoadError.
 func olderLoadError(causes []string) string {
 	for _, cause := range causes {
 		if _, why, found := strings.Cut(cause, "CREATE_BUCKET vb 0: not stored (0x05): "); found {
@@ -299,14 +305,15 @@ func (r *Report) rebalance(s cluster.Status) {
 	for _, b := range s.Buckets {
 		moving += b.Map.Moving
 	}
-	// Only advise a rebalance if there is no other advice to follow first. That advice may be about
-	// nodes that are down, and a rebalance would fail until they are back.
+	// Only recommend a rebalance if nothing else needs attention first. For example, a rebalance
+	// would fail while nodes are down.
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// If the last rebalance failed to take some nodes out, the advice must name them again.
-	// Otherwise the new rebalance would give them vbuckets. That doesn't apply after a graceful
-	// failover: if its nodes are active members now, an operator has added them back.
+	// If the last rebalance failed before it had removed its nodes, the recommended command must name
+	// those nodes again, or the new rebalance would move vbuckets back to them. Skip this if the last
+	// report is about a graceful failover. Its nodes can only be active members because an operator
+	// has added them back, so they are meant to stay.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

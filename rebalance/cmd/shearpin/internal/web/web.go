@@ -73,8 +73,8 @@ func Extend(w http.ResponseWriter, limit time.Duration) {
 
 // FieldError is a bad field in a request.
 type FieldError struct {
-	// Field is the path of a field in the body, or the name of a header or parameter. Value is the
-	// value that was submitted. It is nil if the text in Why already quotes that value.
+	// Field says which field is bad: a path within the body, or the name of a header or parameter.
+	// Value is the rejected value, or nil if the explanation in Why already quotes it.
 	Field string
 	Value any
 	Why   string

@@ -27,8 +27,8 @@ const (
 	// the memory for requests and responses.
 	batchDocs  = 256
 	batchBytes = 256 << 10
-	// batchesInFlight is how many batches each client works on at once, so that no node
-	// waits for another.
+	// batchesInFlight is how many batches each client has in progress at once. Having several keeps
+	// the other nodes busy while one is slow to reply.
 	batchesInFlight = 4
 )
 
@@ -80,8 +80,8 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 // byVBucket lists the numbers of all documents, grouped by vbucket. With millions of documents that
 // takes seconds.
 func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
-	// Adjacent vbuckets often have the same active node. To spread the load over the nodes, order
-	// the vbuckets so that each is followed by a distant one.
+	// Adjacent vbuckets often have the same active node, so going through them in order would load
+	// one node at a time. Shuffle their order by multiplying each vbucket's number by a prime.
 	const jump = 619
 	place := func(doc int) int { return int(vbmap.VBucketOf(c.Content.Key(doc), vbuckets)) * jump % vbuckets }
 	next := make([]int32, vbuckets+1) // where the next document of each place goes

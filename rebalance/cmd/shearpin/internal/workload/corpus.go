@@ -39,8 +39,9 @@ func (c *Corpus) write(ctx context.Context, client *kvclient.Client, doc int) er
 	return c.writeUntilAcked(ctx, client, doc, version, cas, false)
 }
 
-// writeUntilAcked sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered
-// means that it has been sent before, and its outcome is unknown.
+// writeUntilAcked writes a version of a document, as returned by [Ledger.Begin], and retries until
+// the write is acknowledged. Set the last argument if the caller has already sent this version once
+// and got no reply, so that it may or may not be stored.
 func (c *Corpus) writeUntilAcked(ctx context.Context, client *kvclient.Client, doc int, version uint32, cas uint64, unanswered bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, writeTimeout, errNoAnswer)
 	defer cancel()

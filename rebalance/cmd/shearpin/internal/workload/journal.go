@@ -55,7 +55,8 @@ func (j *Journal) write(ctx context.Context, client *kvclient.Client, key string
 	return err
 }
 
-// Start starts a plain and a durable writer.
+// Start starts two goroutines that keep writing new documents, one with ordinary writes and one
+// with durable writes. The returned function stops them.
 func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var writers sync.WaitGroup
@@ -75,7 +76,7 @@ func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func
 	}
 }
 
-// A sweep has up to sweepConcurrency writes in flight, and repeats a failed one after
+// [Journal.Sweep] has up to sweepConcurrency writes in flight, and retries a failed write after
 // sweepRetryDelay.
 const (
 	sweepConcurrency = 16

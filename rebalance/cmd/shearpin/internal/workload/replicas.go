@@ -75,7 +75,8 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 	}
 }
 
-// pair is a copy to compare with its active. The active is paired with itself, to check its state.
+// pair names two nodes whose copies of a vbucket are to be compared. There is also a pair with the
+// active's node in both fields, which only checks the state of the active copy.
 type pair struct {
 	vb              uint16
 	active, replica string
