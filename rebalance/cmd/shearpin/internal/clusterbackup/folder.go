@@ -88,9 +88,11 @@ func subdirectories(dir string) (names []string, err error) {
 // created by the file system rather than by a backup, as .snapshot is.
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") }
 
-// bucketNames lists the buckets that have a directory in the backup folder. It normally ignores
-// directories whose names begin with a dot. But a bucket's name may begin with a dot too, so such a
-// directory is listed if it contains a backup of a bucket with that name.
+// bucketNames returns the names of the buckets in a cluster backup, which has one directory for
+// each bucket.
+//
+// A directory whose name begins with a dot may belong to the file system, as .snapshot does, or to
+// a bucket with such a name. It only counts as a bucket if it contains a backup of that bucket.
 func bucketNames(ctx context.Context, folder string) ([]string, error) {
 	names, err := subdirectories(filepath.Join(folder, bucketsDir))
 	return slices.DeleteFunc(names, func(name string) bool {
@@ -102,8 +104,9 @@ func bucketNames(ctx context.Context, folder string) ([]string, error) {
 	}), err
 }
 
-// loadSettings reads the settings of all clusters in a folder, the oldest first. After an error, it
-// returns those that can be read.
+// loadSettings reads every settings.json in a backup folder. There is one for each cluster that was
+// backed up there. The result is sorted by the time of saving, oldest first. If some files can't be
+// read, loadSettings returns the others along with the error.
 func loadSettings(folder string) (all []*settings, err error) {
 	uuids, err := subdirectories(filepath.Join(folder, clustersDir))
 	for _, uuid := range slices.DeleteFunc(uuids, isHidden) {
@@ -118,10 +121,14 @@ func loadSettings(folder string) (all []*settings, err error) {
 	return all, err
 }
 
-// BucketFolders returns the buckets' folders if folder is the backup of a whole cluster. For any
-// other folder, it returns nothing. The error describes any problem with the saved settings or
-// stores, and names the buckets that lack a folder. If a bucket was deleted during its first
-// backup, its missing folder only causes a warning.
+// BucketFolders returns the per-bucket folders inside the backup of a whole cluster. It returns
+// nothing if the given folder is not such a backup.
+//
+// The error reports saved settings or store backups that are missing or damaged, and buckets that
+// the settings list but that have no folder.
+//
+// A bucket that was deleted during its first backup leaves a folder without a complete backup. Such
+// a folder is omitted from the result, and causes a warning rather than an error.
 func BucketFolders(ctx context.Context, folder string, warn func(string)) (folders []string, err error) {
 	names, err := bucketNames(ctx, folder)
 	if err != nil {
@@ -161,8 +168,10 @@ func checkStore(ctx context.Context, path string) error {
 	return nil
 }
 
-// missingBuckets returns an error for each bucket that the newest saved settings list, but that is
-// missing from the argument names. Each error's text begins with the argument complaint.
+// missingBuckets checks that the given names include every bucket in the most recently saved
+// settings. For each bucket that is absent, the error has a line such as:
+//
+//	<complaint> the bucket "default"
 func missingBuckets(all []*settings, names []string, complaint string) (err error) {
 	for _, s := range all[max(0, len(all)-1):] {
 		for _, b := range s.Buckets {
@@ -216,7 +225,8 @@ type Result[T any] struct {
 	DryRun bool `json:"dry_run,omitempty"`
 }
 
-// add records the outcome for a bucket, and returns the error with the bucket's name.
+// add records the outcome of backing up or restoring one bucket. It returns err with the bucket's
+// name prepended, or nil if err is nil.
 func (r *Result[T]) add(name string, result T, begun bool, err error) error {
 	b := Bucket[T]{Name: name}
 	if begun {

@@ -19,18 +19,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Restore restores a backup into a cluster. The cluster must have no documents, except those from
-// an unfinished restore of the same source cluster. The argument from is the name or UUID of the
-// source cluster; it may be empty if the folder has backups of only one cluster. A dry run changes
+// Restore restores a cluster backup into the job's cluster. That cluster must have no documents,
+// unless they were written by an unfinished restore of the same source cluster. A dry run changes
 // nothing.
+//
+// A backup folder can hold backups of several clusters. The from parameter selects one by name or
+// UUID, and may be empty if there is only one.
 //
 // If one bucket fails, the others are still restored. The users are restored last, so that
 // applications can't log in while documents are still being written.
 //
-// An unfinished restore can be repeated. If the earlier attempt has restored the users,
-// applications may have been working since. So the repeat only restores the buckets that failed or
-// are empty. Restoring the other buckets or the users again would bring back deleted documents and
-// old passwords.
+// To finish an unfinished restore, call Restore again. If the first attempt got as far as restoring
+// the users, applications may have changed data since. The second attempt then only restores the
+// buckets that failed or are empty. Restoring the other buckets or the users again would bring back
+// deleted documents and old passwords.
 func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
@@ -119,7 +121,7 @@ func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err e
 		return err
 	}
 	err = j.Manager.SetRestoring(ctx, mark)
-	// A manager of release 0.6 refuses the field Folder, so try again without it.
+	// A 0.6 manager rejects the request if mark.Folder is set, so retry without that field.
 	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest {
 		mark.Folder = ""
 		return j.Manager.SetRestoring(ctx, mark)
@@ -131,10 +133,10 @@ func (j *Job) source(b plannedBucket) backup.Source {
 	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
 }
 
-// checkRoom measures each bucket's backup, and fails if the bucket's quota is too low for the
-// documents in it. If a bucket with too low a quota doesn't exist yet, checkRoom creates it, empty,
-// before failing. The operator can then raise its quota and repeat the restore. A dry run creates
-// nothing.
+// checkRoom fails if a bucket's memory quota is too low for the documents in its backup.
+//
+// The operator is expected to raise the quota and repeat the restore, which requires that the
+// bucket exists. So if it doesn't, checkRoom creates it empty before failing, except in a dry run.
 func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]
@@ -187,8 +189,9 @@ func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, dryRun bool) (
 	return backup.Restore(ctx, j.source(b), j.access(b.Name), policy, j.Progress)
 }
 
-// choose selects which of the folder's clusters is restored. It never guesses: the newest backup
-// may come from the new, empty cluster into which the operator wants to restore.
+// choose picks the cluster to restore, since a backup folder can hold backups of several clusters.
+// If the operator's choice is ambiguous, choose fails rather than taking the newest backup. That
+// backup may be of the new, still empty cluster that the operator is restoring into.
 func choose(all []*settings, from, folder string) (*settings, error) {
 	chosen := slices.DeleteFunc(slices.Clone(all), func(s *settings) bool {
 		return from != "" && from != s.Cluster.UUID && from != s.Cluster.Name
@@ -206,25 +209,28 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	return nil, errors.New(text)
 }
 
-// plannedBucket is a bucket to restore, and the number of its backup. missing is set if there is no
-// backup, or if the backup is damaged.
+// plannedBucket describes how one bucket is going to be restored. Its number field identifies the
+// backup to restore from. Its missing field is an error if the bucket has no backup, or a damaged
+// one.
 type plannedBucket struct {
 	bucket
 
 	number   int
 	missing  error
 	contents backup.Contents
-	// The field existing is the bucket of this name that the cluster already has, or nil. If
-	// replaces is true, that bucket must be deleted and created again, because its settings can't
-	// be edited to match the backup. Only an empty bucket is ever replaced.
+	// The existing field is the target cluster's bucket of the same name, or nil if there is none.
+	// The replaces field is true if the restore must delete and recreate that bucket, because it
+	// differs from the backup in a setting that can't be changed. A bucket with documents is never
+	// deleted.
 	existing *cluster.BucketStatus
 	replaces bool
-	// edits holds the saved settings that still have to be applied to the existing bucket.
+	// edits holds the settings that the restore will change in the existing bucket, to make it match
+	// the backup.
 	edits cluster.BucketSettings
 }
 
-// config returns the settings that the bucket will have, using the defaults if its settings were
-// not saved.
+// config returns the configuration that the bucket will have after the restore. Settings that the
+// backup lacks get their default values.
 func (b *plannedBucket) config() cluster.BucketConfig {
 	config := cluster.BucketConfig{Name: b.Name, VBuckets: b.VBuckets, QuotaBytes: b.QuotaBytes}
 	if b.existing != nil && !b.replaces {
@@ -238,9 +244,11 @@ func (b *plannedBucket) vbuckets() int { return max(b.config().VBuckets, 1) }
 
 func (b *plannedBucket) quota() int64 { return b.config().QuotaBytes }
 
-// plan chooses the backup to restore for each bucket that the saved settings s list. It also
-// includes buckets that have a backup but aren't in s. That happens if a bucket was created after s
-// was saved, and was then backed up while no manager answered.
+// plan lists the buckets to restore, and chooses a backup for each.
+//
+// These are the buckets in the saved settings s, plus any newer buckets that have a backup in the
+// folder. Settings are only saved if a manager is reachable, so a backup made without a manager can
+// include buckets that s doesn't know.
 func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []plannedBucket, err error) {
 	for _, b := range s.Buckets {
 		buckets = append(buckets, plannedBucket{bucket: b})
@@ -296,10 +304,12 @@ func active(status cluster.Status) []cluster.Member {
 	return slices.DeleteFunc(slices.Clone(status.Members), func(m cluster.Member) bool { return m.Membership != cluster.Active })
 }
 
-// adapt fits a bucket's saved settings to the cluster. An existing empty bucket of that name, such
-// as the one from init, is edited to match if possible, and replaced otherwise. The existing
-// bucket's directory is kept. Its quota is kept too if it is higher than the saved quota, because
-// the operator may have raised it for this restore.
+// adapt works out how to give the target cluster a bucket with the settings from the backup.
+//
+// The cluster may already have an empty bucket of that name, such as the one that "shearpin init"
+// configures. The restore will change that bucket's settings if it can, and otherwise delete and
+// recreate the bucket. Either way, the bucket keeps its directory. It also keeps its quota if that
+// exceeds the saved quota, because the operator may have raised it for this restore.
 func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 	replicas, nodes := 1, len(active(status))
 	if b.Replicas != nil {
@@ -324,10 +334,9 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			default:
 				fixed = append(fixed, s.Name)
 			}
-			// Warn if the setting changes only because the backup has no value for it. A missing
-			// value normally means that the original bucket had the default. But releases before
-			// 0.8 didn't save these settings at all, so the original bucket may have had another
-			// value.
+			// If the backup has no value for a setting, the restore resets that setting to its default.
+			// Warn about that, because the original bucket may not have had the default: releases before
+			// 0.8 didn't save these settings at all.
 			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
 				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}
@@ -363,12 +372,14 @@ func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 	return err
 }
 
-// restoreSettings restores the throttle, the automatic failover settings and the users. It leaves
-// the first two alone if they already equal the saved ones, because once they have been set through
-// the API, they override the manager's configuration file.
+// restoreSettings restores the rebalance throttle, the automatic failover settings and the users.
 //
-// The result loginsWork is true if the manager has stored the users. It can be true even if there
-// is an error.
+// It only sets the throttle and the failover settings if they differ from the current ones. Setting
+// them has a lasting side effect: values set through the API take precedence over the manager's
+// configuration file.
+//
+// The loginsWork result reports whether the manager has stored the users. It may be true even if
+// err is not nil.
 func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool, err error) {
 	note := func(what string, failed error) {
 		if failed != nil {

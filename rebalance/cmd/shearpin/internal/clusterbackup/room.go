@@ -9,16 +9,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// A restore that runs out of memory leaves a node that can't warm up after its next restart. So the
-// quotas are checked before anything is written.
+// This file checks that the restored documents will fit into the buckets' memory quotas. The check
+// runs before anything is written, because a node that runs out of memory during a restore can't
+// warm up after its next restart.
 
 const (
-	// perDocument is the approximate memory overhead of a document beyond its key and value, and
-	// perCopy that of an empty vbucket.
+	// perDocument is roughly how many bytes of memory a document needs besides its key and value.
+	// perCopy is roughly how many bytes an empty vbucket needs.
 	perDocument = 64
 	perCopy     = 30 << 10
-	// These are the percentages of a quota that may be filled with data that can't be ejected from
-	// memory. Engines need the rest of the quota for checkpoints, and for the values in use.
+	// Data that can't be ejected from memory may only fill a certain percentage of a bucket's quota.
+	// The rest is needed for checkpoints, and for the values in use. The limit is engineShare if
+	// values can be ejected, and inMemoryShare if everything stays in memory.
 	engineShare   = 75
 	inMemoryShare = 90
 )
@@ -42,9 +44,9 @@ func (b *plannedBucket) copiesOn(status cluster.Status) map[string]int {
 	return copies
 }
 
-// neededQuota checks whether the quota that the bucket is going to have is enough for the restored
-// documents on every node. If so, it returns 0. Otherwise it returns a quota that would be enough,
-// with some headroom.
+// neededQuota returns 0 if the restored documents will fit into the bucket's memory quota on every
+// node. Otherwise it returns a larger quota to recommend to the operator, which includes some
+// headroom.
 func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
 		return 0
@@ -65,14 +67,15 @@ func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	return needed
 }
 
-// partOf estimates how much of a bucket's data the given number of vbuckets hold. The argument
-// bytes is the size of the whole bucket's data.
+// partOf estimates how many of a bucket's bytes are stored in a given number of its vbuckets,
+// assuming that the data is spread evenly.
 func (b *plannedBucket) partOf(bytes int64, vbuckets int) int64 {
 	return int64(float64(bytes) * float64(vbuckets) / float64(b.vbuckets()))
 }
 
-// diskWarnings warns of nodes whose free disk space is less than the size of the documents that
-// they will receive. This is not an error, because engines compress documents.
+// diskWarnings returns a warning for each node whose disk seems too small for the documents that
+// the restore will write to it. The documents may still fit, because engines compress them, so the
+// restore goes ahead.
 func diskWarnings(buckets []plannedBucket, status cluster.Status) (warnings []string) {
 	needs := map[string]int64{}
 	for _, b := range buckets {

@@ -39,9 +39,14 @@ type Missing struct {
 
 func (m Missing) String() string { return m.Part + ": " + m.Why }
 
-// Archive writes as much of each part as it can get, and then summary.txt, which begins with the
-// text in about and lists what is missing. hide removes secrets from each part. An error means that
-// writing to w failed, so the archive is unusable.
+// Archive collects the parts of a bug report, and writes them to w as a zip file. If a part fails
+// or times out, the archive gets whatever that part has produced so far. All content passes through
+// the hide function, which removes secrets.
+//
+// The last file is summary.txt. It contains the about text, followed by a list of the missing and
+// incomplete parts.
+//
+// Archive only returns an error if writing to w fails, in which case the zip file is unusable.
 func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide func([]byte) []byte) ([]Missing, error) {
 	archive := zip.NewWriter(w)
 	add := func(name string, text []byte) error {
@@ -91,11 +96,13 @@ type buffer struct {
 
 	mu   sync.Mutex
 	text []byte
-	// taken means that the content has been used, so further writes are rejected.
+	// taken is set once the buffer's text has been handed over for the archive. Later writes to the
+	// buffer fail.
 	taken bool
 }
 
-// begin starts to write a part.
+// begin starts collecting one file of the archive in the background, and returns the buffer that
+// receives its content.
 func begin(ctx context.Context, part Part) *buffer {
 	b := &buffer{done: make(chan error, 1)}
 	b.ctx, b.cancel = context.WithTimeoutCause(ctx, partTimeout, fmt.Errorf("it took more than %v", partTimeout))
@@ -118,7 +125,8 @@ func (b *buffer) Write(text []byte) (int, error) {
 	return n, nil
 }
 
-// end waits until the part is complete or times out.
+// end waits until the background collection of the buffer's content finishes or times out, and
+// returns what has been collected.
 func (b *buffer) end() (text []byte, err error) {
 	defer b.cancel()
 	select {

@@ -8,9 +8,11 @@ import (
 	"sync"
 )
 
-// EngineLogs writes the tail of each engine's log, or the reason why there is no log, under a
-// heading. read works like rebalance.Cluster.EngineLog. Nodes are queried concurrently, and the
-// error names those that did not answer.
+// EngineLogs writes the end of each node's engine log to w, under a heading with the node's name.
+// If a node has no log, it writes the reason instead.
+//
+// It fetches the logs concurrently with the read function, which must behave like
+// rebalance.Cluster.EngineLog. The error names the nodes that did not respond.
 func EngineLogs(ctx context.Context, nodes []string, read func(
 	ctx context.Context, node string, size int,
 ) (text, absent string, err error), w io.Writer,
@@ -19,7 +21,8 @@ func EngineLogs(ctx context.Context, nodes []string, read func(
 	var all sync.WaitGroup
 	for i, node := range nodes {
 		all.Go(func() {
-			// each node gets a share of the part, with room left for the headings
+			// The logs of all nodes go into one file of at most partSize bytes. Divide half of that among
+			// the nodes, which leaves room for the headings.
 			text, absent, err := read(ctx, node, partSize/2/len(nodes))
 			switch {
 			case err != nil:

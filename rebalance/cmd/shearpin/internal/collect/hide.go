@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// minSecret is the minimum length of a secret that is hidden. Shorter ones would match too many
-// ordinary words.
+// minSecret is the length below which secrets are not redacted. A shorter secret would match too
+// many ordinary words.
 const minSecret = 6
 
 // Hider returns a function that redacts secrets from a text, including the escaped forms that

@@ -49,8 +49,8 @@ func Direct(endpoint kv.Endpoint) Node {
 // document values or passwords.
 var groups = []string{"", "vbucket-details", "dcp", "warmup", "diskinfo"}
 
-// nodeTimeout limits the time spent querying one node. It is shorter than the timeout for
-// collecting from all nodes, so that a node that hangs doesn't cost the other nodes' results.
+// nodeTimeout limits the time spent querying one node. It is shorter than the overall timeout for
+// all nodes, so that the other nodes' results are still written if one node hangs.
 const nodeTimeout = 8 * time.Second
 
 // stats is one line of the output of [Nodes].

@@ -48,8 +48,10 @@ type ControlTLS struct {
 	Key         string `yaml:"key"`
 }
 
-// isWord reports whether name would appear as a single word in a log. It doesn't use a regular
-// expression, because compiling one would cost every command a few milliseconds and 2 MB.
+// isWord reports whether a token's name would appear as a single word in a log.
+//
+// A regular expression would be shorter, but compiling it would add a few milliseconds and 2 MB of
+// memory to the start of every command.
 func isWord(name string) bool {
 	inside := func(r rune) bool {
 		return unicode.IsLetter(r) || unicode.IsNumber(r) || strings.ContainsRune("._@-", r)
@@ -141,8 +143,8 @@ func (c *Config) Callers() ([]Caller, error) {
 	return callers, errors.Join(errs...)
 }
 
-// Token reads the token that commands use if they find the manager through its configuration: the
-// first admin token, or else the first token.
+// Token returns the control API token for commands that are given the manager's configuration file.
+// That is the file's first admin token or, if it has no admin token, its first token of any role.
 func (c *Config) Token() (string, error) {
 	all := c.Control.AllTokens()
 	for _, t := range all {

@@ -142,7 +142,8 @@ func (a *Agent) Unprotected() bool {
 	return a.PeerTLS == nil && !private
 }
 
-// Config turns the file into a rebalance.AgentConfig, as [Config.Cluster] does.
+// Config converts the agent's configuration file to a rebalance.AgentConfig. Like [Config.Cluster],
+// it reads the password and the certificates from their files.
 func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
 	shared, err := a.commonConfig().Cluster(log)
 	if err != nil {

@@ -47,12 +47,12 @@ func (a *Agent) Expiries() []cluster.CertificateExpiry {
 	return all
 }
 
-// sectionExpiries returns the expiry times for a section of the configuration, such as tls: one for
-// the section's CA file, and one for its certificate.
+// sectionExpiries returns the expiry times of the CA and of the certificate that one section of the
+// configuration names, such as the tls section.
 //
-// For a file with several CAs, it reports the one that expires last, because a CA that has been
-// replaced may stay in the file. If an older CA is still in use, its expiry shows up in the expiry
-// of the certificates that it has issued.
+// If the CA file contains several CAs, only the latest expiry is reported, because the file may
+// still contain CAs that have been replaced. This doesn't hide the expiry of an older CA that is
+// still in use, because a certificate counts as expiring no later than its CA.
 func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster.CertificateExpiry) {
 	trusted := c.certificates(caFile)
 	if len(trusted) > 0 {
@@ -74,9 +74,11 @@ func (c *Config) knownCAs() (all []*x509.Certificate) {
 	return all
 }
 
-// chainExpiry returns the expiry of the certificate chain in a file, completed with the CAs in
-// trusted. The argument key is the configuration key that names the file, and labels the result.
-// The result has one element, or none if the file has no certificate.
+// chainExpiry returns when the certificate in a PEM file expires. It takes the certificate's
+// issuers into account, whether they are in the file itself or among the trusted CAs. The result is
+// a slice of one element, or nil if the file has no certificate.
+//
+// The result is labelled with the configuration key that names the file.
 func (c *Config) chainExpiry(key, file string, trusted []*x509.Certificate) []cluster.CertificateExpiry {
 	presented := c.certificates(file)
 	if len(presented) == 0 {
@@ -85,8 +87,9 @@ func (c *Config) chainExpiry(key, file string, trusted []*x509.Certificate) []cl
 	return []cluster.CertificateExpiry{ExpiryOf(key, certchain.Build(presented, trusted))}
 }
 
-// ExpiryOf returns the expiry of a certificate, given its chains. That is the time from which none
-// of the chains can verify the certificate any more.
+// ExpiryOf returns when a certificate stops being usable, given the chains that link it to a CA. A
+// chain expires as soon as any certificate in it does, and the certificate is usable until its last
+// chain expires.
 func ExpiryOf(key string, chains [][]*x509.Certificate) cluster.CertificateExpiry {
 	first := certchain.FirstToExpire(chains)
 	e := cluster.CertificateExpiry{Key: key, At: first.NotAfter, Fingerprint: certchain.Fingerprint(first)}

@@ -42,9 +42,8 @@ func (ck *checker) errorf(field, format string, args ...any) {
 	ck.errors = append(ck.errors, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// accept takes the result of a check: why is the error message, or "" if the value is valid. It
-// records a non-empty message as a validation error for field, and reports whether the value is
-// valid.
+// accept records a validation error for a field, unless the given message is empty. It returns true
+// if the message is empty, which means that the field is valid.
 func (ck *checker) accept(field, why string) bool {
 	if why != "" {
 		ck.errorf(field, "%s", why)
@@ -198,10 +197,11 @@ func (ck *checker) nodes() {
 	}
 }
 
-// checkUnique records a validation error if the value of the field list[i].key is empty, or if an
-// earlier entry of that list has the same value. The argument seen maps the values so far to the
-// indexes of their entries, and checkUnique adds to it. The argument what is the field's name in
-// the error message.
+// checkUnique checks that a value in a list entry, such as nodes[2].name, is set and differs from
+// the values in all earlier entries. Otherwise it records a validation error.
+//
+// Call it for each entry in turn with the same map, in which it remembers the index of each value.
+// The what parameter is the noun for the value in the error message.
 func (ck *checker) checkUnique(seen map[string]int, list string, i int, key, what, value string) {
 	field := fmt.Sprintf("%s[%d].%s", list, i, key)
 	if value == "" {

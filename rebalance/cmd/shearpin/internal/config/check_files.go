@@ -76,8 +76,9 @@ func (ck *checker) password() {
 	}
 }
 
-// bucketNames warns of names that are invalid for a new bucket. They are not errors, because such a
-// bucket may already exist on embedded nodes of earlier releases.
+// bucketNames warns about configured buckets whose names aren't allowed for new buckets. This is
+// only a warning because the bucket may exist already: Shearpin's embedded nodes accepted such
+// names in earlier releases.
 func (ck *checker) bucketNames() {
 	for i, b := range ck.c.Buckets {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {
@@ -124,8 +125,8 @@ func (ck *checker) checkEncryption() {
 	}
 }
 
-// checkIdentity checks the subject of the peer certificate. It ignores unreadable files, which are
-// reported elsewhere.
+// checkIdentity checks that the peer_tls certificate was issued to the given manager or agent, by a
+// trusted CA. It ignores unreadable files, which another check reports.
 func (ck *checker) checkIdentity(id transport.Identity) {
 	if peers, err := ck.c.peerTLS(nil); peers != nil && err == nil {
 		ck.noError("peer_tls.certificate", id.Check(peers))

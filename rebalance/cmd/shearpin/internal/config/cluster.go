@@ -13,9 +13,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
-// Cluster turns the file into a rebalance.Config, without its store. It reads the password and the
-// certificates. log gets a line when changed certificates take effect, and a warning if the
-// password is in the file itself.
+// Cluster converts the configuration file to a rebalance.Config, and leaves it to the caller to set
+// the store. It reads the password and the certificates from their files.
+//
+// It logs a warning if the password is written directly in the configuration file. The logger is
+// also used later, to report when changed certificates take effect.
 func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	out := rebalance.Config{
 		Name: c.Name, Nodes: c.nodes(), KeepRemoved: true, AutoFailover: c.AutoFailover.Settings(),

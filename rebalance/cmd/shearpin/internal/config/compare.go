@@ -38,8 +38,9 @@ type comparison struct {
 	found []client.Difference
 }
 
-// add records a difference. Its message consists of name and the argument what, which describes the
-// difference and gives advice.
+// add records a difference between the configuration file and the running cluster. The what
+// parameter is the message without its subject, for example "has quota X, but Y in the
+// configuration: change it there". add puts the name in front of it.
 func (c *comparison) add(field, name, configured, current, what string) {
 	c.found = append(c.found, client.Difference{
 		Field: field, Line: c.c.validationError(field, what).Line, Name: name,
@@ -72,9 +73,9 @@ func (c *comparison) node(field string, node Node, members []rebalance.Member) {
 // none is the word that messages show in place of an empty value.
 const none = "none"
 
-// edit records a difference in a setting that can be changed in the running cluster. The message
-// offers two remedies: changing the configuration file, or running a command that changes the
-// cluster.
+// edit records that a setting has different values in the configuration file and in the running
+// cluster. Use it for settings that the cluster can change: the message advises the operator to
+// either edit the file, or run a command that changes the cluster.
 func (c *comparison) edit(kind, field, key, name, configured, current string) {
 	c.add(field+"."+key, name, configured, current, fmt.Sprintf("has %s %s, but %s in the configuration: change it there, or run %s",
 		key, cmp.Or(current, none), cmp.Or(configured, none), advice.SettingDiffers(kind, name, key, configured).Command))

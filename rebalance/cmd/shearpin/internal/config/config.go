@@ -183,8 +183,8 @@ type ReplicationLimits struct {
 type Control struct {
 	// Socket is the path of a unix socket that only its owner can use.
 	Socket string `yaml:"socket"`
-	// Listen is host:port. TokenFile has the admin token for that address, and Tokens
-	// lists further tokens.
+	// Listen is the host:port of the TCP listener. Callers over TCP need a token: either the admin
+	// token in TokenFile, or one of Tokens.
 	Listen    string  `yaml:"listen"`
 	TokenFile string  `yaml:"token_file"`
 	Tokens    []Token `yaml:"tokens"`

@@ -62,8 +62,8 @@ func (a *Agent) checkDaemon(ck *checker) {
 	}
 }
 
-// enginePort checks an address that the engine listens on. Unlike in Shearpin's own addresses, the
-// port can't be a service name.
+// enginePort checks an address that the engine listens on. Its port must be a number. Only
+// Shearpin's own listeners also accept a service name such as "https".
 func enginePort(ck *checker, field, addr string) {
 	if ck.checkAddress(field, addr) {
 		_, _, err := daemon.SplitAddr(addr)
@@ -120,17 +120,18 @@ func (a *Agent) checkEnginePEM(ck *checker, c *daemon.Config) {
 	}
 }
 
-// AllowEngineProblems makes [Agent.CheckFiles] report two problems of the engine as warnings
-// instead of errors, because the agent can start despite them:
+// AllowEngineProblems makes [Agent.CheckFiles] warn about two problems that it would otherwise
+// report as errors. Both only affect the engine, so the agent can still start:
 //
-//   - The engine's executable is missing. The agent doesn't run it, and it may be installed in a
-//     separate container. Until the engine's first start, the agent can't always tell whether the
-//     engine has a separate container.
-//   - The engine can't parse a certificate file. A running engine then keeps its previous
-//     certificate.
+//   - The engine's executable is missing. The agent never runs it, and it may be installed in
+//     another container. Before the engine's first start, the agent can't always tell whether that
+//     is the case.
+//   - A certificate file is in a form that the engine can't parse. A running engine then keeps
+//     using its previous certificate.
 func (a *Agent) AllowEngineProblems() { a.allowsEngineProblems = true }
 
-// DaemonConfig turns the section into a daemon.Config. It reads the passwords and the settings.
+// DaemonConfig converts the daemon section of the agent's configuration to a daemon.Config. It
+// reads the password files and the settings file.
 func (a *Agent) DaemonConfig() (*daemon.Config, error) {
 	d := a.Daemon
 	if d == nil {

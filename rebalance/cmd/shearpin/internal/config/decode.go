@@ -32,8 +32,9 @@ type decoder struct {
 	errors Errors
 }
 
-// read decodes the file content in data into the struct pointer to. It reports whether there was a
-// YAML document to decode, even one with validation errors.
+// read decodes the content of a configuration file into a struct, which must be passed by pointer.
+// It returns false if the content isn't a usable YAML document at all. Errors in individual fields
+// are recorded, but don't make it return false.
 func (d *decoder) read(data []byte, to any) bool {
 	text, err := textfile.Decode(data)
 	if at, ok := errors.AsType[*textfile.Error](err); ok {
@@ -105,9 +106,10 @@ func tooDeep(tokens token.Tokens) *token.Position {
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 
-// syntaxError records the YAML parser's error as a validation error. The parser's message may quote
-// text from the file, and that text could be a password. So syntaxError blanks out all quoted text,
-// unless it is one of the known configuration keys in the argument keys.
+// syntaxError records an error from the YAML parser as a validation error.
+//
+// The parser's message may quote a piece of the file, which could be a password. So syntaxError
+// replaces each quotation with "…", unless the quoted text is one of the given configuration keys.
 func (d *decoder) syntaxError(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
 	if at, ok := errors.AsType[yaml.Error](err); ok {
@@ -214,11 +216,12 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	}
 }
 
-// restrictedKeys are the text keys that only accept certain words or formats.
+// restrictedKeys are the string-valued keys that only accept certain words or formats.
 //
-// For other text keys, the decoder rejects a number or a boolean, and advises putting it in quotes.
-// For these keys, quotes wouldn't make the value valid. So the decoder accepts the value as text,
-// and leaves it to the key's own check to reject it and say what is allowed.
+// When a string-valued key is given a number or a boolean, the decoder normally reports an error
+// and suggests quoting the value. That advice would be wrong for these keys: "eviction: 5" is just
+// as invalid with quotes. So the decoder passes their values on as strings, and the later check of
+// each key says which values are allowed.
 var restrictedKeys = []string{
 	"backend", "compression", "conflict_resolution", "copy", "eviction", "format", "kind", "max_ttl", "min_durability", "mode",
 	"tombstone_age", "verify",

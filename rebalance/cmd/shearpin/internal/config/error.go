@@ -50,9 +50,10 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without returns a copy of e that omits the errors which are mere consequences of an error in the
-// argument others. An error counts as a consequence if others has an error in the same field, or in
-// an enclosing or nested field.
+// without drops the errors that probably just follow from the other given errors, so that one
+// mistake is only reported once. It drops an error if one of the others concerns the same field, or
+// a field above or below it. For example, an error in nodes[2] suppresses an error in
+// nodes[2].addr, and vice versa. The receiver is not modified.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)

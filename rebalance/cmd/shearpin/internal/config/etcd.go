@@ -63,7 +63,8 @@ func (ck *checker) etcd() {
 	}
 }
 
-// checkManagers checks the managers' URLs, to which commands send their token.
+// checkManagers checks the list of the managers' URLs. Commands send their token to these URLs, so
+// plain http to another machine is refused unless control.anywhere is set.
 func (ck *checker) checkManagers() {
 	c := ck.c.Control
 	if len(ck.c.Managers) > 0 && c.Listen == "" {
@@ -77,7 +78,8 @@ func (ck *checker) checkManagers() {
 	}
 }
 
-// checkURL checks the URL of a server, and returns nil if it is wrong.
+// checkURL parses the URL of a server. If the URL is invalid, it records a validation error and
+// returns nil.
 func (ck *checker) checkURL(field, text string) *url.URL {
 	u, err := url.Parse(text)
 	if err != nil || (u.Scheme != "http" && u.Scheme != "https") ||
@@ -104,8 +106,9 @@ func (ck *checker) etcdFiles() {
 	ck.checkSecretFile("etcd.password_file", e.PasswordFile)
 }
 
-// EtcdOptions turns the section into etcd.Options. The password and the certificates are read now,
-// and again for each connection.
+// EtcdOptions converts the etcd section of the configuration to etcd.Options. It reads the password
+// and the certificates at once, so that it can report errors. They are also read again for each new
+// connection.
 func (c *Config) EtcdOptions(log *slog.Logger) (etcd.Options, error) {
 	e := c.Etcd
 	host, err := os.Hostname()

@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// SuspectSetting is a setting of a node that is almost certainly wrong. init refuses it in new
-// input. Elsewhere it only causes a warning, because existing clusters may have it.
+// SuspectSetting describes a node setting that is almost certainly a mistake. "shearpin init"
+// rejects such a setting for a new node. In an existing configuration it only causes a warning,
+// because clusters may already be running with it.
 type SuspectSetting struct{ Key, Why string }
 
 // SuspectSettings returns a node's suspect settings. others are the nodes that are
@@ -46,8 +47,9 @@ func SuspectSettings(n rebalance.Node, others []rebalance.Node) (suspects []Susp
 	return suspects
 }
 
-// resemblesAddress reports whether a group's name is an IP address, or a name in the same domain as
-// host. It may have a port.
+// resemblesAddress reports whether the name of a node's server group looks like a network address.
+// That is so if the name, ignoring any port, is an IP address or ends in the same domain as the
+// node's host name.
 func resemblesAddress(group, host string) bool {
 	if name, _, err := net.SplitHostPort(group); err == nil {
 		group = name
@@ -56,8 +58,8 @@ func resemblesAddress(group, host string) bool {
 	return net.ParseIP(group) != nil || (domain != "" && strings.HasSuffix(group, "."+domain))
 }
 
-// warnOfSuspectSettings warns of the suspect settings of all nodes, and of system ports that the
-// manager itself uses.
+// warnOfSuspectSettings records a warning for each [SuspectSetting] of each node. It also warns if
+// a node's system_port clashes with an address that the manager listens on.
 func (ck *checker) warnOfSuspectSettings() {
 	all := ck.c.nodes()
 	own, _, _ := net.SplitHostPort(ck.c.Management.Advertise)

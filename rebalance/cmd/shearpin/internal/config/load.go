@@ -44,8 +44,9 @@ func Check(path string) (c *Config, warnings Errors, err error) {
 	return withFiles(read(path, adviceManager, parse))
 }
 
-// Parse is [Load] for text that is in memory; path is for messages and relative paths. It also
-// performs the checks of [Check] that don't need to read any files.
+// Parse is like [Load], but takes the file's content instead of reading it. The path is only used
+// in error messages, and to resolve relative paths. Parse also makes those checks of [Check] that
+// need no access to files.
 func Parse(path string, data []byte) (*Config, error) {
 	c, wrong := parse(path, data)
 	if len(wrong) == 0 {
@@ -56,8 +57,8 @@ func Parse(path string, data []byte) (*Config, error) {
 	return ifValid(c, wrong, nil)
 }
 
-// ifValid returns the configuration only if it has no errors. err is the error from
-// reading the file.
+// ifValid combines the results of reading and parsing a configuration file. It returns the read
+// error if there is one, or else the validation errors if there are any, or else the configuration.
 func ifValid[F any](file *F, wrong Errors, err error) (*F, error) {
 	if err == nil && len(wrong) > 0 {
 		err = wrong.sortByPosition()
@@ -68,7 +69,9 @@ func ifValid[F any](file *F, wrong Errors, err error) (*F, error) {
 	return file, nil
 }
 
-// withFiles is like [ifValid], but also checks the files that the configuration refers to.
+// withFiles checks the files that a parsed configuration refers to, such as passwords and
+// certificates. It reports their errors together with the errors from parsing. Like [ifValid], it
+// only returns the configuration if there are no errors at all.
 func withFiles[F any, P interface {
 	*F
 	CheckFiles() (warnings Errors, err error)
@@ -85,8 +88,8 @@ func withFiles[F any, P interface {
 	return file, warnings, err
 }
 
-// read reads and parses a manager's or an agent's file. If there is no such file, the error ends
-// with ifMissing.
+// read reads and parses the configuration file of a manager or an agent. If the file doesn't exist,
+// the advice in ifMissing is appended to the error.
 func read[F any](path, ifMissing string, parse func(path string, data []byte) (*F, Errors)) (*F, Errors, error) {
 	data, err := textfile.Bytes(path, maxFile)
 	if errors.Is(err, fs.ErrNotExist) {

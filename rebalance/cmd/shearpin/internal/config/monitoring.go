@@ -15,12 +15,13 @@ type Monitoring struct {
 	// read the metrics.
 	TokenFile string      `yaml:"token_file"`
 	TLS       *ControlTLS `yaml:"tls"`
-	// Anywhere allows the address in Listen to be reachable from other machines even if TokenFile
-	// or TLS isn't set.
+	// Anywhere lifts the rule that Listen must be a loopback address unless both TokenFile and TLS
+	// are set.
 	Anywhere bool `yaml:"anywhere"`
 }
 
-// Remote reports whether other machines may connect.
+// Remote reports whether the monitoring endpoint may accept connections from other machines. That
+// takes either a token together with TLS, or the Anywhere setting.
 func (m Monitoring) Remote() bool { return m.Anywhere || (m.TokenFile != "" && m.TLS != nil) }
 
 func (m Monitoring) check(ck *checker) {

@@ -15,16 +15,17 @@ import (
 
 // This file contains the information that managers exchange about their configurations.
 
-// RetiredManagersFile is the name of a file in the same folder as a manager's configuration. It
-// contains the peer_tls certificates of the managers that must never lead again.
+// RetiredManagersFile is the name of the file that lists the managers that must never become leader
+// again, by their peer_tls certificates. It is in the same folder as the manager's configuration
+// file.
 //
-// No configuration key names this file. If one did, rolling back to an older release would fail,
-// because that release would refuse the unknown key.
+// The name is fixed rather than configurable, because older releases would reject the extra
+// configuration key, which would prevent a rollback.
 const RetiredManagersFile = "retired-managers.pem"
 
-// Profile returns the information that this manager advertises to the other managers. It derives
-// the IDs of this manager and of the retired managers from their certificate files. The result's
-// field Settings is left for the caller to fill in.
+// Profile returns what this manager publishes about itself to the other managers. That includes its
+// own ID and the IDs of the retired managers, which are derived from their certificates. The caller
+// has to fill in the Settings field.
 func (c *Config) Profile() (profile etcd.Profile) {
 	profile.Managers, profile.URLs = len(c.Managers), c.Managers
 	if c.PeerTLS != nil {
@@ -38,7 +39,8 @@ func (c *Config) Profile() (profile etcd.Profile) {
 	return profile
 }
 
-// managerID hashes the public key, which stays the same when the certificate is renewed.
+// managerID derives a manager's ID from its certificate. The ID is a hash of the public key, so
+// renewing the certificate doesn't change it.
 func managerID(certificate *x509.Certificate) string {
 	return fmt.Sprintf("%x", sha256.Sum256(certificate.RawSubjectPublicKeyInfo))
 }
@@ -55,16 +57,21 @@ func (ck *checker) retiredManagers() {
 	}
 }
 
-// localKeys are the keys that may differ between managers: they hold a machine's addresses, paths
-// and logins, or only matter for a new cluster. Every other key is cluster-wide.
+// localKeys are the configuration keys in which managers are allowed to differ. These keys either
+// hold one machine's addresses, paths and logins, or only matter when a cluster is created. All
+// other keys should have the same value on every manager.
 var localKeys = []string{
 	"nodes", "buckets", "credentials", "tls", "peer_tls", "store", "etcd", "managers", "control", "log",
 	"management.listen", "management.advertise", "management.external", "management.certificate", "management.key",
 }
 
-// SharedSettings returns KEY=DIGEST for each cluster-wide setting that is in force, separated by
-// spaces. c is the configuration that the manager started with, latest is the one that it last
-// reloaded, and callers are the token holders that it accepts.
+// SharedSettings summarises the settings in which all managers should agree, so that managers can
+// compare them. The result is a space-separated list with one KEY=DIGEST entry for each setting.
+//
+// The digests cover the values that are actually in effect. Not every setting can be reloaded, so
+// SharedSettings needs both the configuration that the manager started with (the receiver) and the
+// one that it last reloaded. The callers are the holders of the tokens that the manager currently
+// accepts.
 func (c *Config) SharedSettings(latest *Config, callers []Caller) string {
 	var tokens []string
 	for _, caller := range callers {

@@ -16,11 +16,12 @@ import (
 // This file defines values with their own text format, for files and flags. Their parse errors
 // describe the expected format.
 
-// Duration is written as in Go, or with days: 500ms, 2m30s, 7d. It must be more than 0; leave the
-// key out for the default.
+// Duration is a length of time in a configuration file or a flag. It uses Go's syntax, plus a unit
+// for days: 500ms, 2m30s, 7d. The value must be positive. To get the default, omit the key instead
+// of writing 0.
 type Duration time.Duration
 
-// UnmarshalText implements encoding.TextUnmarshaler, as do the other methods of this name.
+// UnmarshalText parses a positive duration.
 func (d *Duration) UnmarshalText(text []byte) error {
 	v, err := timing.ParseDuration(string(text))
 	if err != nil || v <= 0 {
@@ -59,7 +60,8 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 // Quota is a flag value for a bucket's memory quota on each node.
 type Quota Bytes
 
-// MinQuota is far below what any bucket needs. A smaller value almost certainly lacks its unit.
+// MinQuota is the threshold, in bytes, below which a bucket's quota is taken for a mistake. Every
+// bucket needs far more, so a smaller value almost certainly means that the unit was forgotten.
 const MinQuota = 1 << 20
 
 // UnmarshalText parses a size, and rejects one that is too small for a quota.
@@ -109,8 +111,8 @@ func bytesOf(text string) (int64, bool) {
 		}
 		amount, err := strconv.ParseFloat(number, 64)
 		bytes := amount * unit.bytes
-		// Reject fractions of a byte, and forms such as 1e3, NaN and 0x10, which Go
-		// would parse as numbers.
+		// ParseFloat also accepts forms such as 1e3 and NaN, so check that the number has only digits
+		// and a decimal point. Without a larger unit, it must also be a whole number of bytes.
 		plain := strings.Trim(number, "0123456789.") == ""
 		return int64(bytes), err == nil && plain && bytes < math.MaxInt64 && (unit.bytes > 1 || bytes == math.Trunc(bytes))
 	}

@@ -10,12 +10,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// TrustManagers is like [Config.TrustControl], but the result trusts every manager of the cluster.
+// TrustManagers returns a TLS configuration for commands that may connect to any manager of the
+// cluster. It accepts a server in two cases:
 //
-// The managers normally share one private key, so trusting that key is enough. But their keys
-// differ while the key is being replaced. So the result also trusts any certificate that the CA of
-// peer_tls has issued with the same subject as this manager's certificate. Agents' certificates are
-// excluded from that rule, because a node could have a name that gives its agent the same subject.
+//   - The server has the same key as this manager, as in [Config.TrustControl]. Normally all
+//     managers share one key.
+//   - The server's certificate has the same subject as this manager's, and was issued by the
+//     peer_tls CA. This covers the time when the shared key is being replaced, and the managers'
+//     keys differ.
+//
+// The second case excludes agents' certificates, because a node could be named so that its agent's
+// certificate has that subject too.
 func (c *Config) TrustManagers() (*tls.Config, error) {
 	trusted, err := c.TrustControl()
 	if trusted == nil || err != nil {
@@ -101,8 +106,8 @@ func (c *Config) TrustControl() (*tls.Config, error) {
 	return trusted, nil
 }
 
-// hasKeyOf returns a check that accepts a server whose certificate has not expired, and has the
-// same public key as known.
+// hasKeyOf returns a TLS verification function that pins the public key of the given certificate.
+// It accepts any unexpired server certificate with that key.
 func hasKeyOf(known *x509.Certificate) func(tls.ConnectionState) error {
 	return func(server tls.ConnectionState) error {
 		leaf, roots := server.PeerCertificates[0], x509.NewCertPool()

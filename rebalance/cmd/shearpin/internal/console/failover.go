@@ -60,8 +60,9 @@ func (c *Console) CheckedFailover(f client.Failover) {
 // CheckedGracefulFailover prints what a graceful failover would do.
 func (c *Console) CheckedGracefulFailover(f client.Failover) {
 	for i := range f.Buckets {
-		// Suppress the lines about vbuckets on which durable writes become impossible. f.Warning
-		// already has their number, and a graceful failover makes no key unreadable.
+		// A non-zero NotDurable would print a line saying that some keys can't be read, which is not
+		// true after a graceful failover. The number of vbuckets that lose durable writes is still
+		// shown, because it is part of f.Warning.
 		f.Buckets[i].NotDurable = 0
 	}
 	c.CheckedFailover(f)
@@ -106,9 +107,9 @@ func (c *Console) Janitor(j client.Janitor) {
 	}
 }
 
-// groupByCause returns the lines to print for a bucket's problems. The argument held lists the
-// vbuckets that the janitor won't repair without an operator. If several of those have the same
-// cause, their problems are merged into one line.
+// groupByCause turns a bucket's problems into lines for printing. Some problems concern "held"
+// vbuckets, which the janitor leaves for an operator to repair. Held vbuckets with the same cause
+// share a single line.
 func groupByCause(problems []string, held []rebalance.HeldVBucket) (lines []string) {
 	byReason, vbs := map[string]rebalance.HeldVBucket{}, map[string][]string{}
 	for _, h := range held {

@@ -43,8 +43,9 @@ func (c *Console) Moves() *Moves {
 // width returns the width of the bar, which leaves most of the line for the text.
 func (m *Moves) width() int { return min(max(m.console.columns()/5, narrowestBar), widestBar) }
 
-// describeWithin describes the progress in at most width characters. If the whole text doesn't fit,
-// it leaves out the least important parts.
+// describeWithin summarises the progress of a rebalance in at most width characters. To make the
+// text fit, it drops the item count, then the stage, then the throttle, and finally truncates what
+// is left.
 func describeWithin(p rebalance.Progress, width int) string {
 	for _, shorten := range []func(){
 		func() {}, func() { p.Items = rebalance.Amount{Known: rebalance.Uncounted} }, func() { p.Stage = "" }, func() { p.Throttle = nil },

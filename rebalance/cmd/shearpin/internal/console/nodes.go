@@ -42,8 +42,9 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 	c.findings(trouble.Nodes(statuses))
 }
 
-// Removed prints which nodes have left after a rebalance that was meant to empty them. A node may
-// still be needed if the rebalance covered only some buckets.
+// Removed prints the result of a rebalance that was meant to remove the given nodes: for each node,
+// whether it has left the cluster. A node stays if it still holds data, as happens if the rebalance
+// covered only some of the buckets.
 func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 	for _, node := range nodes {
 		var left []string

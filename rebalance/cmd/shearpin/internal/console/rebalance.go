@@ -118,8 +118,8 @@ func (c *Console) WholeReport(r rebalance.Report) {
 	}
 }
 
-// printCapacity prints the resources that nodes lack for their new copies, and the resources whose
-// free amount is unknown.
+// printCapacity prints which nodes lack the room for the vbucket copies that a planned rebalance
+// would give them. It also prints the nodes for which that isn't known.
 func (c *Console) printCapacity(rooms []rebalance.NodeRoom) {
 	short, unknown := false, []string{}
 	for _, r := range rooms {

@@ -132,8 +132,9 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 	}
 }
 
-// consequenceOfAll returns the Consequence text of the group's first difference. The keep-copy
-// command in that text is extended to cover all vbuckets of the group.
+// consequenceOfAll returns one Consequence text for a whole group of replica differences. It takes
+// the text of the first difference, which may suggest a keep-copy command for that vbucket, and
+// changes the command to list all vbuckets of the group.
 func consequenceOfAll(bucket string, group []rebalance.ReplicaDifference) string {
 	var vbs []uint16
 	for _, d := range group {

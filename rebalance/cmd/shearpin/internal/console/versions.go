@@ -33,8 +33,12 @@ func versions(s client.Status) string {
 	return text
 }
 
-// versionOf shortens a reported release. Before 0.8, managers reported no release, and agents
-// reported the placeholder or pseudo-version that the go command had recorded.
+// versionOf returns the version to display for the release string that a manager or an agent has
+// reported.
+//
+// Releases before 0.8 reported no usable version, and are shown as "0.7 or older". Their managers
+// reported nothing, and their agents reported what the go command had recorded, such as "(devel)"
+// or "v0.0.0-...".
 func versionOf(release string) string {
 	version, isOurs := strings.CutPrefix(release, "shearpin ")
 	if version == "" || (isOurs && (strings.HasPrefix(version, "(") || strings.HasPrefix(version, "v0.0.0-"))) {

@@ -12,9 +12,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// AwaitUpdate waits until the running daemon accepts all configured passwords and, if former is not
-// empty, rejects that old password. trusted must only accept the daemon's current certificate; it
-// is nil without TLS. If ctx ends first, the error says which condition was not met.
+// AwaitUpdate waits until the running daemon uses the current passwords and certificate. It finds
+// out by logging in: each configured password must be accepted, and the former password, if one is
+// given, must be rejected.
+//
+// The TLS configuration must accept only the current certificate, or be nil if the daemon doesn't
+// use TLS. If ctx ends first, the error says which check was still failing.
 func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former string) error {
 	var missing error
 	for {
@@ -33,7 +36,8 @@ func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former st
 
 func (c *Config) checkUpdated(ctx context.Context, trusted *tls.Config, former string) error {
 	logIn := func(password string) error {
-		// An unspecified address connects to this machine.
+		// Connect to the address that the daemon listens on. If that is a wildcard such as 0.0.0.0, the
+		// connection goes to this machine.
 		at := kv.Endpoint{Node: "the engine", Addr: cmp.Or(c.System,
 			c.Listen), TLS: trusted, Credentials: kv.Credentials{User: c.User, Password: password}}
 		if at.Addr[0] == ':' {

@@ -9,10 +9,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
 
-// The daemon's default connection limits, and the file descriptors that it sets aside for purposes
-// other than connections. It reserves a fixed number for its files, and three for each thread.
-// reservedForThreads allows for the largest number of threads that the daemon counts, which is 64
-// plus two extra.
+// These constants mirror values in the daemon: its default connection limits, and the file
+// descriptors that it reserves for purposes other than connections.
+//
+// The daemon reserves a fixed number of descriptors for files, plus three for each thread.
+// reservedForThreads assumes the worst case, because the daemon counts at most 64 threads plus two
+// extra ones.
 const (
 	defaultConnections       = 60000
 	defaultSystemConnections = 5000
@@ -30,23 +32,25 @@ func roomForConnections(openFiles uint64) uint64 {
 	return openFiles - min(openFiles, reservedForFiles+reservedForThreads)
 }
 
-// shareConnections divides the daemon's connections between clients and the system ports, if the
-// operator has set max_connections but not system_connections.
+// shareConnections picks a value for system_connections if the operator has only set
+// max_connections. The former setting is the share of the connections that is reserved for the
+// system ports, which managers and replication use.
 //
-// The daemon limits clients to max_connections minus system_connections, as an unsigned number.
-// Since system_connections defaults to 5,000, a max_connections of 5,000 would leave clients no
-// connection, and a lower one would wrap around to no limit at all. So shareConnections sets
-// system_connections such that clients get at least half of the operator's max_connections.
+// The default of 5,000 doesn't suit a low max_connections, because clients get the difference
+// between the two settings, as an unsigned number. With a max_connections of 5,000, no client could
+// connect. With less, the difference would wrap around, and clients would be unlimited. So
+// shareConnections gives clients at least half of the operator's max_connections.
 //
-// The other half may be too little for the system ports, because replication needs about three
-// connections per bucket for each other node. So shareConnections then raises both settings by the
-// same amount, until system_connections reaches its default or the limit openFiles is used up.
+// The remainder may be too small for the system ports, since replication needs about three
+// connections per bucket for each other node. So shareConnections then raises both settings
+// equally, which leaves the clients' share unchanged. It stops when system_connections reaches its
+// default, or when the daemon would run out of file descriptors.
 func shareConnections(settings object, openFiles uint64) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return
 	}
-	// Treat a max_connections of 0 as the default, not as a limit of zero. Clients have always been
-	// able to connect with that setting, and that must not change.
+	// A max_connections of 0 selects the default. Treating it as a limit of zero would lock out the
+	// clients of existing clusters that have this setting.
 	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections)
 	system := min(wanted/2, defaultSystemConnections)
 	clients := wanted - system
@@ -72,8 +76,9 @@ func (c *Config) ConnectionsWarning() string {
 	return ""
 }
 
-// ownSettings returns the operator's settings, completed by [shareConnections]. It returns nil if
-// they are invalid, which is reported when they are written.
+// ownSettings returns the daemon settings that the operator has configured, with the connection
+// limits adjusted by [shareConnections]. It returns nil if the settings are invalid. That error is
+// reported elsewhere, when the daemon's settings file is written.
 func (c *Config) ownSettings() object {
 	given, err := parseSettings(c.Settings)
 	if err != nil {
@@ -84,12 +89,13 @@ func (c *Config) ownSettings() object {
 	return settings
 }
 
-// fitConnections lowers the connection limits in settings, so that clients can't use up the
-// descriptors that the daemon needs for its disk. It returns a warning if it has lowered a limit.
+// fitConnections lowers the connection limits in the settings to fit the daemon's limit on open
+// files. Otherwise clients could use up the file descriptors that the daemon needs for its data
+// files. It returns a warning if it has lowered a limit.
 //
-// The daemon also tries to lower its limits, but gets them wrong if it has few descriptors. With
-// about 7,000 descriptors, it leaves almost no connections for clients. With fewer descriptors than
-// it reserves for itself, the clients' limit wraps around.
+// The daemon tries to make the same adjustment, but gets it wrong when descriptors are scarce. With
+// about 7,000 descriptors, it allows almost no client connections. With fewer than it reserves for
+// its own use, its arithmetic wraps around, and clients are unlimited.
 func fitConnections(settings object, openFiles uint64) (warning string) {
 	if openFiles == 0 || openFiles >= openfiles.Enough {
 		return ""
@@ -101,13 +107,14 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	}
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
-		// The daemon's reserve would take more than half of the descriptors, and leave too few for
-		// connections. But the daemon discards max_connections if that limit plus its reserve
-		// exceeds the available descriptors.
+		// The daemon reserves a fixed number of descriptors for its own use. Here that is more than
+		// half of them, which would leave too few for connections. But we can't just ask for more
+		// connections: the daemon ignores max_connections if that value plus the reserve exceeds its
+		// limit on open files.
 		//
-		// To get past that check, choose a max_connections so large that the sum overflows, and set
-		// system_connections just below it. Clients get the difference between the two, so they are
-		// still capped. The system port is left without a limit.
+		// So defeat that check with a max_connections so large that the sum overflows. Clients get
+		// max_connections minus system_connections, so an almost equally large system_connections still
+		// gives them a sensible limit. The system port ends up unlimited.
 		all = math.MaxUint64 - reservedForFiles + 1
 		system = all - min(wanted, openFiles/4)
 	}

@@ -1,8 +1,9 @@
-// Package daemon runs the daemon of a real KV engine, which the user has installed. It writes the
-// daemon's files, replaces this process with it, and keeps a running daemon up to date.
+// Package daemon runs a real KV engine, which the user has installed. It writes the engine's
+// configuration files, and starts the engine's daemon in place of the current process. While the
+// daemon runs, the package keeps its users, settings and certificate up to date.
 //
-// The daemon's parent process is the service manager or its container's first process, never the
-// agent, so nothing that happens to an agent stops its engine.
+// The daemon is a child of the service manager, or of its container's first process. It is never a
+// child of the agent, so the engine keeps running whatever happens to the agent.
 package daemon
 
 import (
@@ -32,8 +33,8 @@ type Config struct {
 	// nodes, with a connection limit that clients can't exhaust. Both use TLS if there is a
 	// Certificate.
 	Listen, System string
-	// Local is the daemon's port for the agent, on the loopback interface and without TLS. The
-	// agent also uses this port to give the daemon its certificate.
+	// Local is the loopback address at which the agent reaches the daemon. It has no TLS, and is also
+	// where the agent sends the daemon its certificate.
 	Local                string
 	CA, Certificate, Key string
 	// Settings are further keys for the daemon's configuration, as a JSON object, or nil.
@@ -94,8 +95,9 @@ var errLocked = errors.New("it is locked")
 // unlock releases a lock. Nothing has been written to its file, so closing it cannot lose anything.
 func unlock(lock *os.File) { _ = lock.Close() }
 
-// prepare locks the folder and writes the files. The files are checked at each start, because the
-// daemon hangs for ever if its password file is damaged.
+// prepare gets the daemon's folder ready for a start: it locks the folder, and writes the
+// configuration files. It does so at every start, which repairs any damaged file. The daemon would
+// hang for ever on a damaged password file.
 func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := os.MkdirAll(c.path("log"), 0o700); err != nil {
 		return nil, err
@@ -150,11 +152,11 @@ func (c *Config) commandLine() (args, env []string) {
 	return []string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile))
 }
 
-// Become replaces this process with the daemon, and only returns if that fails. It first locks the
-// daemon's folder, and the daemon inherits that lock.
+// Become replaces the current process with the daemon, as exec does. It only returns if that fails.
+// It first locks the daemon's folder, and the daemon inherits the lock.
 //
-// The argument companion is a command that calls [Accompany]. Become starts it as a separate
-// process, and pipes the daemon's standard error into it.
+// Become also starts the companion command as a separate process, and pipes the daemon's standard
+// error into it. That command should call [Accompany].
 func (c *Config) Become(ctx context.Context, companion *exec.Cmd) error {
 	running, err := c.checkAndPrepare(ctx, os.Stderr)
 	if err != nil {
@@ -168,8 +170,11 @@ func (c *Config) Become(ctx context.Context, companion *exec.Cmd) error {
 	return replaceProcess(args, env, running, companion)
 }
 
-// Accompany records a daemon's errors and the memory of its container in folder, until the daemon
-// exits. in is the daemon's standard error, which is copied to out. out must not block.
+// Accompany runs alongside a daemon until the daemon exits. It writes the daemon's errors and the
+// memory usage of its container to files in the daemon's folder, where the agent reads them.
+//
+// The reader must be the daemon's standard error. Everything read from it is copied to the writer,
+// which must not block.
 func Accompany(ctx context.Context, folder string, in io.Reader, out io.Writer) error {
 	defer watchContainer(ctx, folder)()
 	return recordErrors(folder, in, out)

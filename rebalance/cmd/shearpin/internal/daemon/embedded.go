@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 )
 
-// Embedded is the [Config].Command that stands for the embedded node, for trials
-// without a real engine.
+// Embedded is a special value of [Config].Command. It runs Shearpin's built-in KV node instead of
+// an executable, so that Shearpin can be tried out without a real engine.
 const Embedded = "embedded"
 
 // RunEmbedded runs the embedded node with the daemon's files and ports, until ctx ends.

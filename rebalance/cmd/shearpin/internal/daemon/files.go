@@ -35,8 +35,10 @@ const keeperUser = "@shearpin-keeper"
 
 type object = map[string]any
 
-// write writes the daemon's files. Both the engine command and the agent call it. If received is
-// not nil, it becomes the new content of usersFile.
+// write writes the daemon's settings, passwords and privileges to their files. It is called by
+// "shearpin engine" as well as by the agent. If the agent has received application users from a
+// manager, it passes them in, and write also saves them in usersFile. Otherwise that argument is
+// nil.
 func (c *Config) write(ctx context.Context, received []byte) error {
 	writing, err := lock(c.path(filesLock), true)
 	if err != nil {
@@ -85,9 +87,11 @@ type keeperEntry struct {
 	Gate gate `json:"gate,omitzero"`
 }
 
-// writePrivileges writes privilegesFile. The argument entries holds the privileges of the
-// applications' users. writePrivileges modifies it in place: it removes access to the buckets that
-// g lists as closed, and adds Shearpin's own users. The caller must hold the lock on filesLock.
+// writePrivileges writes privilegesFile, given the privileges of the applications' users. It takes
+// away their access to the buckets that the [gate] has closed, and adds entries for Shearpin's own
+// users. It makes these edits in the caller's map.
+//
+// The caller must hold the lock on filesLock.
 func (c *Config) writePrivileges(entries object, g gate) error {
 	for _, entry := range entries {
 		g.restrict(entry)
@@ -146,8 +150,9 @@ func replace(path string, text []byte) error {
 	return atomicfile.Replace(path, text, 0o600)
 }
 
-// deleteOldLogs deletes the oldest logs once the total size of the logs exceeds
-// logger.max_aggregated_size. Engine 8.0 does this itself, but 7.6 doesn't.
+// deleteOldLogs keeps the total size of the daemon's logs within its logger.max_aggregated_size
+// setting, by deleting the oldest files. This is needed for version 7.6 of the engine; version 8.0
+// deletes old logs itself.
 func (c *Config) deleteOldLogs() error {
 	var settings struct {
 		Logger struct {

@@ -11,11 +11,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
-// RunAsChild runs the daemon as a child, passes signals on to it, and returns its exit status as a
-// shell would. It is used when this is process 1 of a container. The daemon must not replace
-// process 1, for two reasons. The kernel would drop any SIGTERM that arrives before the daemon has
-// installed its signal handler. And when the daemon exits, the kernel would kill the process that
-// records the daemon's errors, before that process has read the last error. errOut must not block.
+// RunAsChild runs the daemon as a child process, forwards signals to it, and returns its exit
+// status as a shell would. The daemon's standard error is copied to errOut, which must not block.
+//
+// Use it instead of [Config.Become] if the current process is PID 1 of a container. The daemon must
+// not be PID 1, for two reasons:
+//
+//   - The kernel would drop a SIGTERM that arrives before the daemon has installed its signal
+//     handler.
+//   - When PID 1 exits, the kernel kills all other processes in the container. The process that
+//     records the daemon's errors would die before it has read the last one.
 func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOut io.Writer) (status int, err error) {
 	running, err := c.checkAndPrepare(ctx, errOut)
 	if err != nil {
@@ -51,8 +56,9 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 			switch how, _ := failure.Sys().(syscall.WaitStatus); {
 			case !how.Signaled():
 				return failure.ExitCode(), nil
-			// The daemon died of a signal that we passed on, so it hadn't installed its handler
-			// yet. At that stage it has no bucket open, so this counts as a clean exit.
+			// The daemon was killed by a signal that we forwarded. That only happens early in its
+			// startup, before it installs its signal handler or opens any bucket, so treat it as a clean
+			// exit.
 			case passedOn[how.Signal()]:
 				return 0, nil
 			default:
@@ -62,8 +68,9 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 	}
 }
 
-// noteStopping tells the agent that the engine was told to shut down. Under systemd, the engine's
-// unit leaves the same note. The manager then waits longer before a failover.
+// noteStopping creates the file that tells the agent that the engine is shutting down on request.
+// The manager then waits longer than usual before it fails the node over. Under systemd, the
+// engine's unit creates this file instead.
 func (c *Config) noteStopping() error { return writeNote(c.path(hoststat.StoppingFile), "") }
 
 // NoteCleanExit tells the agent that the engine has exited without crashing. Under systemd, the

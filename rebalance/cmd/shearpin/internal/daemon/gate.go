@@ -26,13 +26,14 @@ import (
 // that can't select a bucket just reconnects, but an SDK that loses a privilege on an open
 // connection fails its requests.
 
-// gate records which buckets applications may select (the open buckets), and which they may not
-// select yet after a restart of the engine (the closed buckets).
+// gate records which buckets applications have access to. After a restart of the engine, each
+// bucket is "closed" to applications until a manager has checked its vbuckets. All other buckets
+// are "open".
 //
-// It is stored in privilegesFile, as an extra field that the engine ignores in the entry of
-// [keeperUser]. The gate and the privileges that enforce it are thus written together, and always
-// agree. Release 0.6 doesn't know the field: when it writes the file, it drops the gate and opens
-// all buckets.
+// The gate is enforced through the privileges in privilegesFile. It is stored in that same file, so
+// that the two can never disagree. Its place is an extra field in the entry of [keeperUser], which
+// the engine ignores. Release 0.6 doesn't know that field: when it rewrites the file, it drops the
+// gate, and so opens all buckets.
 type gate struct {
 	// Start is a random ID that is generated whenever the engine starts and its buckets are closed
 	// to applications. A different value shows that the engine has restarted.
@@ -80,10 +81,12 @@ func (g gate) afterRestart() gate {
 
 func sortedUnion(a, b []string) []string { return slices.Sorted(slices.Values(lists.Union(a, b))) }
 
-// restrict edits an application user's entry of privilegesFile, so that it grants no access to the
-// buckets in g.Closed. The entry may grant access to all buckets with the wildcard *, which can't
-// have exceptions. If any bucket is closed, restrict therefore replaces the wildcard with the
-// buckets in g.Open.
+// restrict removes access to the closed buckets from one application user's entry in
+// privilegesFile.
+//
+// The entry may grant access to all buckets with the wildcard *, and the file has no way to make
+// exceptions to that. So while any bucket is closed, restrict expands the wildcard into a list of
+// the open buckets.
 func (g gate) restrict(entry any) {
 	fields, _ := entry.(object)
 	buckets, _ := fields["buckets"].(object)
@@ -98,9 +101,12 @@ func (g gate) restrict(entry any) {
 	maps.DeleteFunc(buckets, func(name string, _ any) bool { return slices.Contains(g.Closed, name) })
 }
 
-// AfterAdmission implements AgentConfig.AfterAdmission. It gives applications access to the buckets
-// that have begun to admit clients. It ignores errors, because [Keeper.Run] regularly does the same
-// work, and reports any error that persists.
+// AfterAdmission implements AgentConfig.AfterAdmission, which is called once the engine has been
+// told to admit clients to a bucket. It restores the applications' privileges for such buckets,
+// which were withheld when the engine started.
+//
+// It ignores errors, because [Keeper.Run] does the same work periodically, and reports errors that
+// persist.
 func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
 	_ = k.withLock(ctx, func(ctx context.Context) error {
 		if !k.usersKnown { // a new connection: the keeper may lack its own privileges
@@ -112,16 +118,20 @@ func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
 	})
 }
 
-// openBuckets updates the [gate]. It restores the applications' access to each closed bucket that
-// now admits clients. It also records which buckets the engine has, so that the engine's next start
-// knows which buckets to close.
+// openBuckets gives applications their access back after a restart of the engine. For each bucket
+// that the [gate] has closed, it asks the engine whether the bucket is ready for clients, and opens
+// it if so.
+//
+// It also saves the engine's current list of buckets, so that all of them can be closed at the
+// engine's next start.
 func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	// Read the gate from its file after connecting to the engine, but before querying it. Each
-	// start of the engine writes a new gate, and a restart breaks the connection. So if the queries
-	// below succeed, their answers come from the same run of the engine as this gate.
+	// The engine writes a new gate each time it starts, so we must not combine the gate from one
+	// start with bucket states from another. The order of the steps prevents that: connect, read the
+	// gate, then query the engine. A restart in between would break the connection, and the queries
+	// would fail.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}
@@ -162,15 +172,16 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	return nil
 }
 
-// noBucket is the name that deselects a connection's bucket. If a bucket stayed selected, deleting
-// it would close the connection.
+// noBucket is a special name: selecting it leaves a connection without a selected bucket. The
+// keeper doesn't leave a bucket selected, because the engine would close the connection if that
+// bucket were deleted.
 const noBucket = "@no bucket@"
 
-// admitsClients reports whether the engine has been told to admit clients to a bucket.
+// admitsClients asks the engine whether client traffic has been enabled for a bucket.
 //
-// It returns false for a config-only bucket, which has a configuration but no data. The engine may
-// load outdated vbucket copies into such a bucket at any time, and it doesn't close the bucket's
-// connections when it does. So applications must not have access to the bucket yet.
+// It returns false for a config-only bucket, which has a configuration but no data yet.
+// Applications must be kept out of such a bucket, because the engine may load outdated vbuckets
+// into it at any time, without closing the connections that have selected it.
 func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {

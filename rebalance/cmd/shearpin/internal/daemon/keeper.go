@@ -34,9 +34,9 @@ const (
 	logInterval = time.Minute
 )
 
-// notRunning is the problem that [Keeper.Run] remembers whenever it can't reach the daemon. Run
-// logs a problem each time its text changes, so using one text for all such errors means that an
-// outage is only logged once.
+// notRunning is the text that [Keeper.Run] uses for every failure to reach the daemon. Run only
+// logs a problem when its text changes, so an outage is logged once even if the underlying errors
+// vary.
 const notRunning = "the engine is not running"
 
 var errNeverStarted = errors.New("the engine has never been started")
@@ -69,8 +69,8 @@ type Keeper struct {
 	// connection to the daemon ends.
 	applied    [sha256.Size]byte
 	usersKnown bool
-	// The field gate caches the record of which buckets the daemon has closed to applications. It
-	// is nil if that record has to be read from its file, as after a new connection or a change.
+	// The gate field caches the list of buckets that applications may not use yet. It is reset to nil
+	// after a reconnect or a change to the list, and is then read again from privilegesFile.
 	gate *gate
 }
 
@@ -92,22 +92,23 @@ func (k *Keeper) Reconfigure(config *Config) {
 	k.refusal.Store(nil)
 }
 
-// Refuse makes the keeper report that the configuration file is invalid, until the next call of
-// Reconfigure. With that file, the daemon would fail at its next start.
+// Refuse tells the keeper that the agent has tried to reload its configuration file, and found
+// errors. The running daemon is unaffected, but it would fail at its next start. So the keeper
+// reports the error as a problem until the next call of Reconfigure.
 func (k *Keeper) Refuse(err error) {
 	k.refusal.Store(new("its engine and agent would not start again, because their configuration has errors: " + err.Error()))
 }
 
-// problemNote describes a problem with the daemon's configuration. The [Keeper] writes it to files
-// in the daemon's folder, from which the agent reports it. The field kind classifies the problem:
-// see [hoststat.ProblemKindFile]. The field text describes it, and is empty if there is no problem.
+// problemNote is a problem with the daemon's configuration, as the [Keeper] passes it to the agent
+// for reporting. The kind is one of the categories described at [hoststat.ProblemKindFile]. The
+// text is the message, or "" if there is no problem.
 type problemNote struct{ kind, text string }
 
-// publish writes a problem to the files in the daemon's folder from which the agent reports it. An
-// error that was passed to [Keeper.Refuse] takes the place of that problem.
+// publish hands a problem to the agent for reporting, by writing it to files in the daemon's
+// folder. If [Keeper.Refuse] has recorded a configuration error, publish writes that error instead.
 //
-// To avoid rewriting the files needlessly, publish returns what they now contain. Pass that result
-// as the argument last of the next call.
+// It returns the problem that the files now contain. The caller passes that value to the next call,
+// which skips the write if nothing has changed.
 func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNote {
 	if refusal := k.refusal.Load(); refusal != nil {
 		problem = problemNote{hoststat.OtherProblem, *refusal}
@@ -125,9 +126,9 @@ func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNot
 	return problem
 }
 
-// unknownNote is used in place of the last published problem if the content of the problem files
-// isn't known. It differs from every real problem, so the next call of [Keeper.publish] rewrites
-// the files.
+// unknownNote stands for "we don't know what the problem files contain", as after a failed write.
+// It equals no real problem, so passing it to [Keeper.publish] as the last problem forces a rewrite
+// of the files.
 var unknownNote = problemNote{kind: "unknown"}
 
 // Run updates the daemon after each of its starts, and whenever a password, the certificate, the
@@ -204,7 +205,9 @@ func (k *Keeper) SetUsers(ctx context.Context, hashes, privileges []byte) error 
 	})
 }
 
-// withLock calls do with the lock held and a timeout, after dropping a broken connection.
+// withLock takes the keeper's lock, and calls the given function with a context that times out
+// after updateTimeout. If the connection to the daemon has broken, it discards the connection
+// first, so that the function can open a new one.
 func (k *Keeper) withLock(ctx context.Context, do func(context.Context) error) error {
 	select {
 	case k.lock <- struct{}{}:
@@ -255,7 +258,8 @@ func (k *Keeper) update(ctx context.Context) (updated bool, err error) {
 	return err == nil, err
 }
 
-// digest identifies a configuration together with the content of its certificate.
+// digest returns a hash of the configuration and of the contents of its TLS files, so that the
+// keeper can tell when any of them has changed.
 func (c *Config) digest() (sum [sha256.Size]byte, err error) {
 	all := []any{*c}
 	if c.Certificate != "" {
@@ -287,7 +291,8 @@ func (k *Keeper) connect(ctx context.Context) error {
 	return err
 }
 
-// refresh writes the files, and makes the daemon reload its users and privileges.
+// refresh rewrites the daemon's configuration files, and tells the daemon to reload its users and
+// privileges from them.
 func (k *Keeper) refresh(ctx context.Context) error {
 	if err := k.connect(ctx); err != nil {
 		return err

@@ -30,12 +30,13 @@ func writeNote(path, text string) error {
 var (
 	// logPrefix is the time and the level of a line in the daemon's log.
 	logPrefix = regexp.MustCompile(`^\d{4}-\S+ ([A-Za-z]+) `)
-	// noise matches the lines around an error: stack traces, their headings, and the empty context
-	// of a log line. It also matches jemalloc's messages, which are only warnings.
+	// noise matches lines of the daemon's standard error that accompany an error but aren't the
+	// message: stack traces, their headings, and the "{}" of a log line without context. It also
+	// matches jemalloc's messages, which are only warnings.
 	noise = regexp.MustCompile(
 		`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
-	// failure matches the daemon's output before it has a log, and fatal messages from the loader
-	// and the C library.
+	// failure recognises errors in lines that aren't in the daemon's log format. Such lines come from
+	// the daemon before it has set up logging, or from the dynamic loader or the C library.
 	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
 )
 
@@ -55,11 +56,11 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
-// record saves an error that the running daemon has logged, in a file in folder.
+// record saves an error that the daemon has logged, in a file in the daemon's folder.
 //
-// Most errors are saved as the daemon's last error, which serves to explain why it exited. Errors
-// from creating a bucket don't explain a later exit, so they are saved in a separate file, or
-// dropped if the response to the request already says the same.
+// Normally that is the "last error" file, which is used to explain why the daemon exited. A failure
+// to create a bucket would be a misleading explanation, so it goes into a separate file. Or it is
+// dropped, if the daemon's response to the create request carries the same information.
 func record(folder, text string) error {
 	switch {
 	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists
@@ -70,9 +71,11 @@ func record(folder, text string) error {
 	return NoteError(folder, text)
 }
 
-// recordErrors copies the daemon's standard error from in to out until the daemon exits, and
-// records each error in folder. It keeps reading even if it can't write, because the daemon would
-// otherwise block. For the same reason, out must not block.
+// recordErrors reads the daemon's standard error until the daemon exits. It copies every line to
+// the writer, and saves error messages in the daemon's folder.
+//
+// The daemon blocks if nobody reads its standard error. So recordErrors keeps reading even after a
+// failed write, and the writer must not block.
 func recordErrors(folder string, in io.Reader, out io.Writer) error {
 	var failed error
 	for lines, continued := bufio.NewReader(in), false; ; {

@@ -13,8 +13,9 @@ import (
 // is damaged. Go skips such blocks, and Shearpin also converts other encodings, so a file that
 // works for the agent may not work for the daemon.
 
-// CheckPEM returns an error if the daemon would refuse a file of certificates or, with isKey, the
-// file of its private key. The error never quotes the file.
+// CheckPEM returns an error if the daemon would reject a PEM file with this content. Set isKey for
+// the file with the private key, and leave it false for a file of certificates. The error never
+// quotes the content.
 func CheckPEM(text []byte, isKey bool) error {
 	lines := strings.Split(string(text), "\n")
 	for i, line := range lines {

@@ -33,8 +33,9 @@ func lock(path string, wait bool) (*os.File, error) {
 	return file, nil
 }
 
-// replaceProcess executes command in place of this process. The file keep stays open, and the
-// command's standard error is piped into reader.
+// replaceProcess execs a command in place of the current process. The command inherits the given
+// open file. Its standard error is piped into a second command, the reader, which replaceProcess
+// starts first.
 func replaceProcess(command, env []string, keep *os.File, reader *exec.Cmd) error {
 	from, to, err := os.Pipe()
 	if err != nil {

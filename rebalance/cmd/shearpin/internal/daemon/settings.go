@@ -159,13 +159,14 @@ func merge(defaults, given object) object {
 	return defaults
 }
 
-// fallbackSalt returns the secret from which the daemon derives fake SCRAM salts, which it sends
-// when someone tries to log in as a user that doesn't exist.
+// fallbackSalt returns the secret from which the daemon derives fake SCRAM salts. The daemon sends
+// a fake salt when someone tries to log in as a user that doesn't exist.
 //
-// To look real, a fake salt must stay the same across restarts, and be the same on all nodes.
-// Deriving the secret from the cluster's password achieves both. But anybody can request a fake
-// salt, and then use it to test guesses of that password. So the cluster's password is only used if
-// it is at least as long as this node's random keeperPassword. Otherwise keeperPassword is used.
+// To look real, a fake salt must survive restarts, and be the same on all nodes. So the secret is
+// best derived from the cluster's password. But anybody can obtain a fake salt, and check password
+// guesses against it, which is only safe if the password is long. If it is shorter than the
+// randomly generated keeperPassword, the secret is derived from keeperPassword instead, and differs
+// between nodes.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
 	if len(c.Passwords[0]) >= len(keeperPassword) {
@@ -187,8 +188,8 @@ func SplitAddr(addr string) (host string, port uint64, err error) {
 	return host, port, nil
 }
 
-// port returns the settings for one port, and marks it as required. Otherwise, if another process
-// had taken the port, the daemon would start without it.
+// port returns the daemon's settings for one listening port. They mark the port as required, so
+// that the daemon fails to start if the port is in use, instead of running without it.
 func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
 	host, number, err := SplitAddr(addr)
 	if err != nil {

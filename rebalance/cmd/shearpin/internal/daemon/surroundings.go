@@ -12,13 +12,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// launch is the content of launchFile, which is written when the engine starts. It records the
-// facts about the engine's process that the engine's settings depend on. The fields are zero if
-// they are unknown.
+// launch holds the facts about the engine's process that are needed to write the engine's settings:
+// where it is installed, and how many files it may open. A field is zero if it is unknown.
 //
-// The agent needs this record because it also writes the engine's settings. It can't determine
-// these facts by itself, since its own process may see a different file system and have different
-// limits.
+// These facts are saved in launchFile when the engine starts, because the agent also writes the
+// engine's settings. The agent can't find them out itself, since it may see a different file system
+// and have different limits.
 type launch struct {
 	// Root is the folder of the installation.
 	Root      string `json:"root"`
@@ -34,9 +33,11 @@ func (c *Config) readLaunch() (l launch) {
 }
 
 // recordSurroundings writes files that tell the agent about the engine's process: its cgroup, its
-// container, its installation and its limit on open files. A failure, as on a full disk or without
-// cgroups, doesn't prevent the start: the agent then reports the memory of the whole machine, and
-// the engine keeps the connection limits that it had.
+// container, its installation folder and its limit on open files.
+//
+// It ignores failures, such as a full disk or a system without cgroups, so that the engine still
+// starts. Without these files, the agent reports the memory of the whole machine, and doesn't
+// adjust the engine's connection limits.
 func (c *Config) recordSurroundings() {
 	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
 		_ = replace(c.path(hoststat.CgroupFile), own)
@@ -78,10 +79,11 @@ func watchContainer(ctx context.Context, folder string) (stop func()) {
 	return stop
 }
 
-// MayBeInOtherContainer reports whether the daemon's executable is missing here, but may exist
-// where the engine runs. After the engine's first start, its folder records whether it runs in
-// another container. Before that first start, the only clue is whether this process is process 1.
-// If so, it has a container to itself, and the engine may be in another container.
+// MayBeInOtherContainer reports whether the daemon's executable is missing for a possibly harmless
+// reason: the engine may run in a different container than the current process.
+//
+// Once the engine has started, a file in its folder says whether that is so. Until then, the only
+// clue is whether the current process is PID 1, which means that it has a container to itself.
 func (c *Config) MayBeInOtherContainer() bool {
 	_, err := os.Stat(c.Command)
 	return os.IsNotExist(err) && (os.Getpid() == 1 || hoststat.New(c.Folder).InOtherContainer())

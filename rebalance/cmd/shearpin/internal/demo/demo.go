@@ -42,7 +42,7 @@ type Demo struct {
 	// acked is the path of the file in which [Demo.Held] has listed the acknowledged documents, or
 	// "" if there is no such file.
 	acked string
-	// activity is the current step, for errors.
+	// activity describes what the demo is doing right now, so that error messages can mention it.
 	activity string
 }
 
@@ -97,8 +97,8 @@ func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	return r
 }
 
-// explain annotates err with what the run was doing when it failed. If the run ended early, the
-// reason comes first, followed by the errors that it caused.
+// explain adds to an error what the demo was doing when it failed. If the demo was cancelled or
+// timed out, the message begins with that cause, since the error is only a consequence of it.
 func (d *Demo) explain(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
 	switch {
@@ -212,8 +212,8 @@ func (d *Demo) recordEventLog(ctx context.Context, seen *observations) {
 	}
 }
 
-// bulkClients is the number of clients that load and read back documents; writers use
-// the first of them.
+// bulkClients is the number of clients that load the documents and later read them back. The
+// background writers reuse these clients, and more are only created if there are more writers.
 const bulkClients = 4
 
 // connectClients connects clients for the bulk work and one per writer.
@@ -242,7 +242,8 @@ func (d *Demo) Close(ctx context.Context) error {
 type Reporter interface {
 	// Step announces what happens next or has just happened.
 	Step(text string)
-	// Begin starts a task of total units. The task before it has ended.
+	// Begin starts showing the progress of a task that consists of total units of work. It is only
+	// called after the previous task has ended.
 	Begin(text string, total int) Task
 }
 
@@ -257,7 +258,8 @@ type Task interface {
 // deployment is the demo's cluster. One implementation runs in this process, the other in separate
 // processes.
 type deployment interface {
-	// start starts a node; once there is a manager, it adds the node to the cluster.
+	// start starts a node. If the manager is already running, start also adds the node to the
+	// cluster.
 	start(ctx context.Context, name string) error
 	// open starts the manager.
 	open(ctx context.Context) error

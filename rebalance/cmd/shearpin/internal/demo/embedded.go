@@ -91,7 +91,8 @@ func (p *inProcess) rebalance(
 	return report, reported, nil
 }
 
-// stop stops a rebalance that has run out of time.
+// stop stops a running rebalance, and returns its report. It is called when ctx has already ended,
+// so it uses a timeout of its own.
 func stop(ctx context.Context, run *rebalance.Run) (*rebalance.Report, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()

@@ -11,15 +11,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// events yields the manager's event log after a given event. With follow it continues with new
-// events until ctx ends.
+// events is a function that iterates over the manager's event log, starting after the event with
+// the given sequence number. If its follow argument is true, it then waits for new events until ctx
+// ends.
 type events func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error]
 
 // maxExits limits how many exits are recorded; only the earliest ones matter.
 const maxExits = 64
 
-// logReader collects the replication events from the manager's event log. Its fields are complete
-// after close.
+// logReader reads the manager's event log in the background, and keeps track of the exits and
+// restarts of replication connections. Call its close method before reading the results from its
+// fields.
 type logReader struct {
 	events events
 	stop   context.CancelFunc
@@ -36,7 +38,8 @@ type logReader struct {
 	exits []exit
 }
 
-// readLog reads the event log until close is called.
+// readLog starts reading the manager's event log in the background. Reading continues until
+// [logReader.close] is called.
 func readLog(ctx context.Context, events events) *logReader {
 	l := &logReader{events: events, ended: map[string]bool{}}
 	l.follow(ctx)
@@ -53,7 +56,8 @@ func (l *logReader) follow(ctx context.Context) {
 	}()
 }
 
-// next switches to the event log of the next manager, whose numbers start over.
+// next restarts reading after the manager has been replaced. The new manager has its own event log,
+// which is numbered from the beginning again.
 func (l *logReader) next(ctx context.Context) {
 	l.stop()
 	<-l.done
@@ -61,7 +65,7 @@ func (l *logReader) next(ctx context.Context) {
 	l.follow(ctx)
 }
 
-// close reads the remaining events, and stops.
+// close stops the background reading, and then processes any events that it had not read yet.
 func (l *logReader) close(ctx context.Context) {
 	l.stop()
 	<-l.done
@@ -107,7 +111,7 @@ type exit struct {
 	link dcp.Replication
 	// role is [dcp.RoleConsumer] or [dcp.RoleProducer].
 	role string
-	// cause has one text per layer, outermost first.
+	// cause is the exit reason as a chain of wrapped errors: one message per error, outermost first.
 	cause []string
 	at    time.Time
 }

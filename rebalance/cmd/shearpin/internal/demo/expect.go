@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// observations are the facts recorded during a run. They are complete before anything is judged.
+// observations is everything that the demo has recorded during a run. The demo only compares the
+// observations with its expectations after the run has ended.
 type observations struct {
 	opts Options
 	// err is why the run ended early.
@@ -31,7 +32,8 @@ type observations struct {
 	// twoActives are the vbuckets that had two actives. They are only checked for in runs that kill
 	// or freeze a process.
 	twoActives []workload.TwoActives
-	// abort is the time from the fault to the failed rebalance; nil unless both were seen.
+	// abort is how long after the injected fault the rebalance was reported as failed. It is nil if
+	// no fault struck, or if the rebalance didn't fail.
 	abort *time.Duration
 	// exits are the connection processes that ended abnormally after the fault was armed, in order.
 	exits []exit
@@ -56,20 +58,21 @@ type observations struct {
 	chains vbmap.Map
 }
 
-// expectation is the expected outcome of one kind of fault.
+// expectation describes how the cluster should react when the demo injects a particular kind of
+// fault.
 type expectation struct {
-	// firstExit is the role of the connection process that must exit first; empty if no connection
-	// may exit.
+	// firstExit says which end of a replication, the producer or the consumer connection, must be the
+	// first to crash. If it is empty, no connection may crash.
 	firstExit string
-	// cause returns the substrings that two errors must contain: the exit reason of the first
-	// connection process to exit, and the error of the failed rebalance.
+	// cause returns the phrases that identify the fault in an error. They must all appear in the exit
+	// reason of the first connection that crashed, and also in the error of the failed rebalance.
 	cause func(r fault.Record) []string
 	// If fails is true, the fault must make the first rebalance fail. The janitor must then repair
 	// the cluster, and a second rebalance must complete.
 	fails bool
-	// If restarts is true, a consumer connection must restart at least once. It is meant for faults
-	// in which the demo can't observe the connection's exit; if firstExit is set, a restart is
-	// required anyway. If neither field is set, no connection may restart.
+	// restarts means that a consumer connection must restart at least once. A non-empty firstExit
+	// implies this, so restarts is only needed if the demo can't see the connection exit. If neither
+	// field is set, no connection may restart.
 	restarts bool
 }
 

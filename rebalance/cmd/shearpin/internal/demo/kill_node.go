@@ -113,8 +113,8 @@ func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
 	h.PlainWrites, h.PlainLost = len(all)-h.DurableWrites, len(lost)-h.DurableLost
 }
 
-// awaitHealing waits until reached is true for the state of automatic failover, and returns the
-// timeline so far.
+// awaitHealing polls the manager's status until the state of automatic failover satisfies the given
+// predicate. It returns the incident, which is the manager's timeline of the failover so far.
 func awaitHealing(ctx context.Context, mp *multiProcess, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
 	for {
 		status, err := mp.client.Status(ctx)

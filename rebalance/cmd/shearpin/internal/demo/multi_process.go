@@ -39,8 +39,8 @@ type multiProcess struct {
 	manager  *processes.Manager
 	managers []*processes.Manager
 	client   *client.Client
-	// The field frozen is the former manager that the [FreezeManager] fault has suspended and
-	// replaced, or nil.
+	// The frozen field is only set by the [FreezeManager] fault. It is the original manager, whose
+	// process the demo suspended before starting a second manager.
 	frozen *processes.Manager
 }
 
@@ -125,7 +125,8 @@ func (mp *multiProcess) rebalance(
 	return report, time.Now(), err
 }
 
-// follow shows the progress of a rebalance until its report arrives.
+// follow passes each progress update of a rebalance to the callback, and returns the rebalance's
+// final report.
 func (mp *multiProcess) follow(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	for update, err := range mp.client.Follow(ctx, id) {
 		switch {

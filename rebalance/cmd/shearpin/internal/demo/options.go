@@ -202,7 +202,8 @@ func (o *Options) quota() int64 {
 	return max(minQuota, kvnode.QuotaFor(o.Docs, len(key)+o.ValueSize))
 }
 
-// watchableRate is the traffic, in bytes per second, at which the rebalance takes about a minute.
+// watchableRate returns a throttle, in bytes per second, that slows the demo's rebalance down to
+// about a minute, so that a person can watch it.
 func (o *Options) watchableRate() int64 {
 	const seconds, overhead = 60, 80
 	copies := int64(o.Docs) * int64(o.Replicas+1) * int64(max(o.Add, o.Remove)) / int64(max(o.Nodes, o.Nodes+o.Add-o.Remove))

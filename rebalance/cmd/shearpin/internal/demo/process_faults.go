@@ -36,8 +36,9 @@ const (
 	resumeTimeout = 60 * time.Second
 	// pollInterval is the interval at which the demo polls for the resumed rebalance.
 	pollInterval = 20 * time.Millisecond
-	// maxFaultFraction limits how late in a rebalance a process is killed or frozen: at most this
-	// fraction of the moves is done by then. The seed determines the actual fraction.
+	// maxFaultFraction keeps the demo from killing or freezing a process too late in a rebalance. The
+	// demo strikes once a random fraction of the moves is done, between 0 and this value. The
+	// fraction depends on the seed.
 	maxFaultFraction = 0.7
 	// stepDownTimeout is how long a manager that was replaced may take to notice that, and to exit.
 	stepDownTimeout = 30 * time.Second
@@ -48,7 +49,8 @@ type replacement struct {
 	// gap is the time from the loss of the first manager until the second manager resumed the
 	// rebalance.
 	gap time.Duration
-	// steppedDown means that a frozen manager exited by itself after it had woken up.
+	// steppedDown is true if the first manager, which the demo froze and later thawed, then exited on
+	// its own.
 	steppedDown bool
 	// restarts is the number of replication restarts that the agents have counted.
 	restarts int
@@ -172,8 +174,9 @@ func (mp *multiProcess) followUntil(
 	return at, err
 }
 
-// startSuccessor replaces the manager. A frozen manager still holds the store's lock, so its
-// successor gets a copy of the store.
+// startSuccessor kills or freezes the current manager, and starts a second one in its place. A
+// frozen manager keeps the store's file locked, so in that case the second manager gets a copy of
+// the store.
 func (mp *multiProcess) startSuccessor(ctx context.Context, freeze bool) error {
 	store := processes.DefaultStore
 	if freeze {
@@ -220,8 +223,8 @@ func (mp *multiProcess) awaitStepDown(ctx context.Context) bool {
 	return false
 }
 
-// followResumed shows the progress of the rebalance that resumes an interrupted one, and returns
-// its report.
+// followResumed waits for a new manager to resume the interrupted rebalance with the given ID. It
+// passes the resumed rebalance's progress to the callback, and returns its report.
 func (mp *multiProcess) followResumed(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

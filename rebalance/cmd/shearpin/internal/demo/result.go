@@ -35,8 +35,8 @@ type Result struct {
 	JanitorRuns        int     `json:"janitor_runs"`
 	Seconds            Decimal `json:"seconds"`
 
-	// Interrupted means that the user ended the run, so unmet expectations are not failures. In
-	// JSON, Error says so.
+	// Interrupted means that the user cut the demo short, so unmet expectations don't count as
+	// failures. It is left out of the JSON output, where the Error field mentions the interruption.
 	Interrupted bool `json:"-"`
 }
 
@@ -48,21 +48,22 @@ type Rebalance struct {
 	// Moves counts completed moves.
 	Moves   int     `json:"moves"`
 	Seconds Decimal `json:"seconds"`
-	// Cause has one message per layer, outermost first.
+	// Cause is the rebalance's error, if any, as a chain of wrapped errors: one message per error,
+	// outermost first.
 	Cause []string `json:"cause"`
 }
 
 // Fault is the injected fault.
 type Fault struct {
 	Kind string `json:"kind"`
-	// VB is -1 if the fault hit a process rather than a vbucket. That process is the agent of
-	// Consumer, or the manager if no node is named.
+	// VB is the vbucket that the fault hit, or -1 if the fault hit a whole process. In the latter
+	// case, Consumer names the node whose agent was hit, or is empty if the manager was hit.
 	VB       int    `json:"vb"`
 	Producer string `json:"producer"`
 	Consumer string `json:"consumer"`
-	// AbortMS is the time in milliseconds from the fault until the rebalance was reported as
-	// failed; null if it did not fail. It is measured from when the faulty frame was sent or, if
-	// only a timeout can detect the fault, from when that timeout expired.
+	// AbortMS is how many milliseconds after the fault the rebalance was reported as failed, or null
+	// if it didn't fail. The clock starts when the faulty frame is sent. For a fault that only a
+	// timeout can detect, it starts when that timeout expires.
 	AbortMS *Decimal `json:"abort_ms"`
 	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed
 	// its rebalance; null if none was lost.

@@ -14,8 +14,8 @@ import (
 const (
 	// repairTimeout is how long the janitor may take to repair what a failed rebalance left behind.
 	repairTimeout = 60 * time.Second
-	// repairInterval is the interval between janitor runs while the demo waits for the janitor to
-	// clean up after a failed rebalance.
+	// repairInterval is the pause between janitor runs when the demo is cleaning up after a failed
+	// rebalance.
 	repairInterval = 50 * time.Millisecond
 	// catchUpTimeout is how long replicas may take to receive the last writes.
 	catchUpTimeout = 30 * time.Second
@@ -55,8 +55,8 @@ func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
 	return err
 }
 
-// rebalance runs one rebalance, and returns the time at which its end was reported. If ctx ends,
-// the rebalance is stopped; its report is kept.
+// rebalance runs one rebalance, adds its report to the observations, and returns the time at which
+// the report arrived. If ctx ends, it stops the rebalance, but still records the report.
 func (d *Demo) rebalance(ctx context.Context, seen *observations, text string) (reported time.Time, err error) {
 	d.step("rebalancing to %s", advice.And(d.opts.keptNodes()))
 	moves := d.moves(text)
@@ -97,7 +97,8 @@ func (m *moves) end() {
 	}
 }
 
-// recordFault records the fault, after the first rebalance was reported at the given time.
+// recordFault adds the injected fault to the observations, if the fault has struck. It also records
+// the given time, at which the report of the first rebalance arrived.
 func (d *Demo) recordFault(seen *observations, reported time.Time) {
 	if d.plan == nil {
 		return
@@ -107,9 +108,10 @@ func (d *Demo) recordFault(seen *observations, reported time.Time) {
 	}
 }
 
-// noticeableAt returns the earliest time at which the fault could be noticed. Most faults are
-// noticeable at once, but a missing response is only noticed when the request times out and the
-// connection crashes. The argument exits lists the exits of connections.
+// noticeableAt returns the earliest time at which the cluster could have noticed an injected fault.
+// For most faults, that is the moment of injection. But a withheld response can't be noticed until
+// the request times out, which crashes the connection. So for that fault, the result is the time of
+// the first connection exit.
 func noticeableAt(f *fault.Record, exits []exit) (at time.Time, known bool) {
 	switch {
 	case f.Kind != fault.NoAddResponse:

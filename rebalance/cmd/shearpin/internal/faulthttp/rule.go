@@ -79,8 +79,11 @@ func duration(field, text string) (time.Duration, error) {
 	return d, nil
 }
 
-// ParseRule decodes a rule. Errors are a *[FieldError], a *[fault.RuleError] of [fault.Script.Add],
-// or say where the JSON is broken.
+// ParseRule decodes a fault rule from JSON. The error is a *[FieldError] if a field has a bad
+// value, and otherwise says where the JSON is malformed.
+//
+// A rule that ParseRule accepts may still be rejected by [fault.Script.Add], with a
+// *[fault.RuleError].
 func ParseRule(r io.Reader) (fault.Rule, error) {
 	var in ruleJSON
 	if err := decode(r, &in, ""); err != nil {

@@ -58,9 +58,11 @@ type handler struct {
 	faults map[uint64]*fault.Fault
 }
 
-// NewServer returns the server for node, which must have been started with script. restart brings
-// the node up again. anywhere means that other machines may reach the server. Close the server when
-// done.
+// NewServer returns an HTTP server that injects faults into a node. The node must have been started
+// with the given script. Close the server when done.
+//
+// The server calls the restart function to bring the node up again after a kill or a stop. Set the
+// anywhere parameter if the server should accept requests from other machines too.
 func NewServer(script *fault.Script, node *kvnode.Node, restart func() error, anywhere bool) *http.Server {
 	h := &handler{script: script, node: node, anyHost: anywhere, faults: map[uint64]*fault.Fault{}}
 	mux := http.NewServeMux()
@@ -90,7 +92,8 @@ func NewServer(script *fault.Script, node *kvnode.Node, restart func() error, an
 	return server
 }
 
-// guard refuses requests that a web page could make a browser on this machine send.
+// guard protects against cross-site requests: it rejects requests that a malicious web page could
+// send through a browser on this machine.
 func (h *handler) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if status, err := web.Check(r, web.Callers{AnyHost: h.anyHost}); err != nil {

@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// request is a call of a [kvnode.Interceptor]. The answer is its [kvnode.Action].
+// request carries the arguments of one [kvnode.Interceptor] call from a node's process to the
+// [Server]. The server replies with the [kvnode.Action] that the call returned.
 type request struct {
 	Sending    bool
 	Connection kvnode.Connection
@@ -73,7 +74,8 @@ func (s *Server) answer(conn net.Conn) {
 	}
 }
 
-// Close disconnects the nodes, which then pass all frames on unchanged.
+// Close stops the server, and closes its connections to the nodes. From then on, the nodes handle
+// their frames normally, without injecting faults.
 func (s *Server) Close() error {
 	err := s.listener.Close()
 	s.disconnect()
@@ -81,8 +83,8 @@ func (s *Server) Close() error {
 	return err
 }
 
-// client is the [kvnode.Interceptor] that runs in a node's process. It asks a [Server] what to do
-// with each frame that it intercepts.
+// client is the node's end of a connection to a [Server]. It implements [kvnode.Interceptor] by
+// forwarding each call to the server, which decides what happens to the frame.
 type client struct {
 	mu       sync.Mutex
 	requests *json.Encoder

@@ -16,9 +16,9 @@ type BucketSettings struct {
 
 const defaultVBuckets = 1024
 
-// settingsOf returns the settings of the configured bucket b. If they equal the defaults for a
-// cluster with the given number of nodes, it returns the zero value, which stands for those
-// defaults.
+// settingsOf converts a bucket from a manager's configuration file to [BucketSettings]. If the
+// bucket just has the default settings for a cluster with this number of nodes, the result is the
+// zero value, which means "use the defaults".
 func settingsOf(b config.Bucket, nodes int) (defaults BucketSettings) {
 	if settings := (BucketSettings{
 		new(cmp.Or(b.VBuckets, defaultVBuckets)), b.Replicas, int64(b.Quota),

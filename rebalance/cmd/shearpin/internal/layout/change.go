@@ -24,7 +24,8 @@ type Change struct {
 	// its own ID is still the one in cluster.json, so an earlier script refuses to run.
 	ID      string    `json:"id"`
 	Leaving []Leaving `json:"leaving,omitempty"`
-	// Joining names the hosts that get a node, and Promoted those that get a manager.
+	// Joining names the hosts that this change adds to the cluster as nodes. Promoted names the hosts
+	// on which it starts a manager.
 	Joining  []string `json:"joining,omitempty"`
 	Promoted []string `json:"promoted,omitempty"`
 	// IntoEtcd means that the only manager's store moves into a new etcd.
@@ -66,9 +67,9 @@ func (c *Cluster) readFinished(dir string) error {
 // IsUnfinished reports whether the script of the latest change has yet to finish.
 func (c *Cluster) IsUnfinished() bool { return c.unfinished }
 
-// ChangedLists reports which parts of the managers' existing configuration files are out of date.
-// It returns the names of the nodes that must be added to or removed from the list of nodes. The
-// result managers is true if the lists of managers and etcd members must be updated too.
+// ChangedLists reports which lists in the managers' existing configuration files need updating. The
+// first result names the nodes to add to the list of nodes, or to remove from it. The second is
+// true if the lists of managers and etcd members have changed too.
 func (c *Cluster) ChangedLists() (nodes []string, managers bool) {
 	switch {
 	case !c.stored:
@@ -79,8 +80,8 @@ func (c *Cluster) ChangedLists() (nodes []string, managers bool) {
 	return c.Request.Added, false
 }
 
-// CheckFinished fails while the script of a change is unfinished, because the machines' files must
-// not be replaced until then.
+// CheckFinished returns an error if the latest [Change] has not been fully applied to the machines.
+// Commands that replace files on the machines must wait until it has.
 func (c *Cluster) CheckFinished() error {
 	if c.unfinished {
 		return FinishFirst(c.ChangeCommand())
@@ -94,8 +95,9 @@ func FinishFirst(command string) error {
 	return errors.New("machines are being replaced: finish that first, with: " + command)
 }
 
-// ChangeCommand returns a single "shearpin machines" command line that requests all the work in
-// c.Change, even if several commands have contributed to that work.
+// ChangeCommand returns a "shearpin machines" command line with which the operator can carry out
+// all of c.Change. If several commands have added work to the change, the result combines them into
+// one.
 func (c *Cluster) ChangeCommand() string {
 	leaving := lists.Union(Texts(c.Change.Leaving, Leaving.name))
 	joining := Arguments(c.Named(c.Change.Joining))
@@ -112,14 +114,14 @@ func (c *Cluster) ChangeCommand() string {
 	return CommandLine("add", joining...)
 }
 
-// checkIntent keeps a request from continuing an unfinished recovery or retirement by accident. Any
-// new plan would also carry out the unfinished work, so checkIntent refuses a request that doesn't
-// ask for that work.
+// checkIntent keeps an operator from resuming an unfinished recovery or retirement by accident.
+// Every new plan also finishes the pending work, so checkIntent rejects a command that doesn't ask
+// for that work.
 //
-// It makes an exception for a request to retire another machine, because that machine's failure may
-// be what blocks the unfinished work. It adds that machine to [Request].PresumedDown, so that the
-// plan checks that the machine really is down. A machine that the unfinished change was still
-// adding is not checked, and may be retired even if it is up.
+// The exception is a command that retires one more machine, since that machine's failure may be the
+// reason why the work is stuck. checkIntent adds the machine to [Request].PresumedDown, and the
+// plan then verifies that it is down. There is no such check for a machine that the unfinished
+// change was in the middle of adding, so that one can be retired even if it is up.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
@@ -137,11 +139,12 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	return nil
 }
 
-// Alter removes the hosts named in retire from the cluster's description, and adds the given hosts.
-// It also sets the number of managers, unless the argument managers is 0.
+// Alter updates the cluster's description for a command that retires hosts, adds hosts or sets the
+// number of managers. A number of 0 leaves the number of managers as it is.
 //
-// It reports whether the request needs a [Change]. A request that simply adds nodes does not. In
-// that case Alter leaves the description as it was, and the caller should use [Cluster.Add].
+// It returns true if the machines have to be updated by a [Change]. It returns false if the command
+// merely adds nodes. In that case it has not modified the description, and the caller should call
+// [Cluster.Add] instead.
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
 	repeats := !grows && c.repeats(retire, hosts, managers)
@@ -191,17 +194,20 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 		return false, err
 	}
 	change.Joining = append(change.Joining, Names(added)...)
-	// The first hosts in c.Hosts run the managers. Put the new hosts right after the managers that
-	// stay, so that any vacant manager role goes to a new host rather than an existing one.
+	// Managers run on the first c.Managers hosts in c.Hosts. Insert the new hosts right after the
+	// remaining managers. If the cluster needs another manager, it then runs on a new host rather
+	// than on an existing node.
 	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others])
 	change.Promoted = append(change.Promoted, Names(c.ManagerHosts())[len(staying):]...)
 	return true, c.checkChange(grows)
 }
 
-// repeats reports whether a request asks for nothing beyond the latest change.
+// repeats reports whether a command merely repeats the latest change: everything that it asks for
+// is already part of that change.
 //
-// A change may replace a host with a new host of the same name. Once that change has finished, a
-// request to retire that name refers to the new host, so it does not count as a repeat.
+// There is a special case if the change replaced a host with a new host of the same name. Once that
+// change has finished, the name refers to the new host. So retiring that name again is a new
+// request, not a repeat.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || (len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd)) {
 		return false
@@ -254,8 +260,8 @@ func (c *Cluster) checkChange(grows bool) error {
 	return c.Check()
 }
 
-// Successors returns the hosts that reuse the name or address of a retired host. They can only
-// start once the retired host is gone.
+// Successors returns the current hosts that have taken over the name or the address of the given
+// retired host. They can't be started until the retired host has been removed.
 func (c *Cluster) Successors(l Leaving) []Host {
 	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool {
 		return h.Name != l.Name && canonical(h.Address) != canonical(l.Address)
@@ -282,7 +288,8 @@ func (l Leaving) name() string { return l.Name }
 // Host returns the retired host, without its group.
 func (l Leaving) Host() Host { return Host{Name: l.Name, Address: l.Address} }
 
-// WithoutSuccessor returns the retired hosts whose names and addresses are not reused.
+// WithoutSuccessor returns the hosts that the latest change retires, except those whose name or
+// address has been given to a new host.
 func (c *Cluster) WithoutSuccessor() []Leaving {
 	return slices.DeleteFunc(slices.Clone(c.Change.Leaving), func(l Leaving) bool { return len(c.Successors(l)) > 0 })
 }

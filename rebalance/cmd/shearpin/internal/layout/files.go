@@ -21,8 +21,9 @@ const (
 	SoleMember = "alone"
 )
 
-// AccessFolder contains the files that clients and operators need. Unlike a host's folder, it stays
-// when machines are retired.
+// AccessFolder is the subfolder of the operator's folder with the files that clients and operators
+// need to reach the cluster. Its path never changes, whereas a host's subfolder goes away when that
+// host is retired.
 const AccessFolder = "_access"
 
 // Access returns the permanent path of ca.pem or admin.token.
@@ -55,20 +56,22 @@ func WriteFile(path string, text []byte, mode fs.FileMode) error {
 // No step needs the private keys of the old CAs. The progress of a replacement is recorded in the
 // following paths, relative to the private folder, rather than in cluster.json.
 const (
-	// Replacement is the folder that contains the other paths. It exists from the first step until
-	// the last step's script has finished.
+	// Replacement is the folder that holds the state of a CA replacement. It is created by the first
+	// step, and deleted when the last step has finished on the machines.
 	Replacement = "replacement"
-	// NextCAs is the folder that holds the new CAs and their keys at first. The switch step moves
-	// them into the private folder, in place of the old CAs. Until that step, certificates are
-	// still issued by the old CAs.
+	// NextCAs holds the new CAs and their keys until the second step of a CA replacement ("switch"),
+	// which moves them into the private folder in place of the old CAs. Until then, the old CAs still
+	// issue all certificates.
 	NextCAs = Replacement + "/next"
-	// BothCAs is the folder with the CA files that the trust step installs on the machines. They
-	// contain both the old and the new CAs. NewCAs is the folder with the files that the drop step
-	// installs, which contain only the new CAs.
+	// BothCAs and NewCAs are folders with CA files to install on the machines. The files in BothCAs
+	// contain the old and the new CAs, and are installed by the first step of a CA replacement
+	// ("trust"). Those in NewCAs contain only the new CAs, and are installed by the last step
+	// ("drop").
 	BothCAs = Replacement + "/both"
 	NewCAs  = Replacement + "/new"
-	// Switched is a file that the script of the switch step writes when it finishes. It lists the
-	// [AgentKey] of each host that the operator excluded from that step with --without.
+	// Switched is a file that is written when the second step of a CA replacement ("switch") has
+	// finished on the machines. It identifies the hosts that didn't get new certificates, because the
+	// operator skipped them with --without. Each is listed by its [AgentKey].
 	Switched = Replacement + "/switched"
 )
 
@@ -127,8 +130,8 @@ const ProgressFolder = "rolling"
 // rolling restart or upgrade has got.
 func Progress(dir string) string { return filepath.Join(dir, Private, ProgressFolder) }
 
-// NextSecrets, in the private folder, holds the new password and tokens until the script that
-// installs them has finished.
+// NextSecrets is the subfolder of the private folder that holds a newly generated password and
+// tokens, until they have been installed on the machines.
 const NextSecrets = "secrets"
 
 // Secrets are the files with the engines' password and the tokens.

@@ -5,16 +5,17 @@ import (
 	"strings"
 )
 
-// Several operators may each have a copy of the cluster's folder, and a copy may be outdated. To
-// detect that, the folder and the machines all keep a history of changes.
+// Several operators may each have a copy of the cluster's folder, and a copy becomes outdated when
+// another operator changes the cluster. To detect that, the folder and the machines all keep a
+// history of changes.
 //
-// A plan adds a line with a random ID to the folder's history before it changes the first machine,
-// and another line when it has finished. Both times it sends the history to all machines that are
-// up. A copy of the folder is therefore up to date if its history contains the last line of each
-// machine's history. None of this needs a leader or a quorum.
+// Each plan adds two lines with random IDs to the folder's history: one before it changes the first
+// machine, and one when it has finished. Both times, it sends the history to all machines that are
+// up. So a folder is up to date if its history contains the last line of every machine's history.
+// This works without a leader or a quorum.
 //
-// The machines keep their history in /var/lib/shearpin-machines. Releases before 0.7 keep no
-// history, either there or in the folder.
+// The machines store the history in /var/lib/shearpin-machines. Releases before 0.7 keep no history
+// at all.
 const (
 	History = "history"
 	// Rebuilt is a marker file. It means that the private folder was lost, and has been rebuilt
@@ -52,13 +53,14 @@ func (c Changes) Last() string {
 	return c[len(c)-1]
 }
 
-// DescendsFrom reports whether c includes the last change of another history.
+// DescendsFrom reports whether the history c is at least as up to date as the other history, which
+// is the case if c contains the other's last line.
 func (c Changes) DescendsFrom(other Changes) bool {
 	return len(other) == 0 || slices.Contains(c, other.Last())
 }
 
-// Unadded returns the hosts, as NAME=ADDRESS, that a command began to add and that no later command
-// has finished adding.
+// Unadded returns those of the given hosts whose "shearpin machines add" began but, according to
+// the history, never finished. They are formatted as NAME=ADDRESS.
 func (c Changes) Unadded(hosts []Host) (pending []string) {
 	for _, host := range Arguments(hosts) {
 		for _, line := range slices.Backward(c) {

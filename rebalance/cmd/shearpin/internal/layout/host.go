@@ -28,8 +28,8 @@ type Host struct {
 var (
 	hostCharacters = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
 	hostLabel      = lazyRegexp(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
-	// numericLabel matches the last label of names that ssh would read as an IPv4 address, such as
-	// 10.1 or 0x0a000001.
+	// numericLabel matches a decimal or hexadecimal number. If the last dot-separated part of a host
+	// name is such a number, as in 10.1 or 0x0a000001, ssh takes the name for an IPv4 address.
 	numericLabel = lazyRegexp(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
 	word         = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 )
@@ -67,8 +67,9 @@ func ParseHost(text string) (Host, error) {
 	return Host{name, address, group}, nil
 }
 
-// checkAddress rejects an address that no machine can have. It is only applied to new hosts, so
-// that existing folders still open.
+// checkAddress rejects an address at which no machine could be reached, such as a multicast address
+// or a malformed host name. Only hosts that are being added are checked, so an existing cluster
+// with such an address can still be managed.
 func checkAddress(address string) error {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		if ip = ip.Unmap(); !ip.IsGlobalUnicast() && !ip.IsLoopback() && !(ip.Is4() && ip.IsLinkLocalUnicast()) {
@@ -88,7 +89,8 @@ func checkAddress(address string) error {
 	return nil
 }
 
-// checkSuspectSettings rejects a new host that has a [config.SuspectSetting].
+// checkSuspectSettings returns an error if a new host's name, address or server group is almost
+// certainly a mistake: see [config.SuspectSetting].
 func checkSuspectSettings(h Host, known []Host) error {
 	var nodes []rebalance.Node
 	for _, one := range append([]Host{h}, known...) {
@@ -140,11 +142,13 @@ func ParseAddresses(text string) (name string, addresses []string, err error) {
 	return name, addresses, nil
 }
 
-// SetAddresses replaces the additional addresses of the hosts that are named in others. It reports
-// whether an existing host needs new certificates as a result.
+// SetAddresses sets the additional addresses that hosts' certificates must cover. The map is keyed
+// by host name, and hosts that aren't in it keep their addresses. SetAddresses reports whether an
+// existing host now needs new certificates.
 //
-// It also checks that no additional address is the main address of another host. So call it after
-// any change of the hosts, even if others is empty.
+// It also returns an error if one host's additional address is another host's main address. Adding
+// a host can cause that too, so call SetAddresses whenever the hosts change, even with an empty
+// map.
 func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err error) {
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if !slices.Contains(Names(c.Hosts), name) {
@@ -153,9 +157,9 @@ func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err erro
 		renew = renew || (!slices.Contains(c.Request.Added, name) && !slices.Equal(c.Addresses[name], others[name]))
 		c.setAddresses(name, others[name])
 	}
-	// Hosts may share an additional address, such as a gateway's. But a host's additional address
-	// must not be the main address of another host. The first host would get a certificate for that
-	// address, and could use it to impersonate the other host.
+	// Several hosts may share an additional address, such as a gateway's. But host A must not list
+	// the main address of host B. A's certificate would cover that address, which would let A
+	// impersonate B.
 	for _, h := range c.Hosts {
 		for _, other := range c.Hosts {
 			if other != h &&

@@ -1,9 +1,11 @@
-// Package layout describes a cluster's machines, the changes to them, and the paths in the
-// operator's folder. The packages below it each do one job with that description:
+// Package layout describes a cluster's machines, the changes to them, and the layout of the
+// operator's folder, which holds the machines' configurations, certificates and secrets. Its
+// subpackages work with that description:
 //
 //   - authority issues certificates and replaces CAs.
-//   - configs writes and edits the machines' configurations, and prometheus those of Prometheus.
-//   - folder puts these files together, and keeps copies of the folder.
+//   - configs writes and edits the machines' configuration files.
+//   - prometheus writes the configuration files for Prometheus.
+//   - folder assembles these files in the operator's folder, and keeps copies of the folder.
 //   - deploy plans and runs the work on the machines.
 package layout
 
@@ -33,55 +35,65 @@ type Cluster struct {
 	// first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
-	// BucketSettings are only used for the configurations of new managers. Releases before 0.6
-	// ignore them.
+	// BucketSettings are the first bucket's settings. They are only used when a configuration file is
+	// generated for a new manager. Releases before 0.6 ignore this field.
 	BucketSettings BucketSettings `json:"bucket_settings,omitzero"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`
-	// SystemPort is the engines' port for managers and replication, 0 if they have none.
+	// SystemPort is a separate port on the engines that is reserved for managers and replication. It
+	// is 0 if the engines have no such port.
 	SystemPort int `json:"system_port,omitempty"`
-	// Addresses maps host names to their additional addresses, which are only used in certificates.
+	// Addresses maps a host's name to further addresses at which clients may reach it. Their only
+	// effect is that the host's certificates cover them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
-	// AddsBack means that managers are configured to add nodes back automatically. It is false in
-	// folders from earlier releases, so that adding a manager doesn't change how an existing
-	// cluster behaves.
+	// AddsBack means that the generated manager configurations turn on automatic add-back of
+	// failed-over nodes. It is false for clusters that were created by an earlier release, so that a
+	// manager that is added later behaves like the existing ones.
 	AddsBack bool `json:"adds_back,omitempty"`
-	// HandsOver means that the managers are configured to fail a node over gracefully before its
-	// engine stops cleanly, which is called a handover. The field was added in 0.9. Like AddsBack,
-	// it is false in folders from earlier releases.
+	// HandsOver means that the generated manager configurations turn on handovers: a node is failed
+	// over gracefully before its engine shuts down. Like AddsBack, it is false for clusters that were
+	// created before the field existed, which was added in 0.9.
 	HandsOver bool `json:"hands_over,omitempty"`
 
-	// Change is the latest change other than simply adding nodes, or nil.
+	// Change is the latest change to the machines, such as retiring or replacing a host, whether or
+	// not it has finished. Merely adding nodes doesn't count. It is nil if there has been no such
+	// change.
 	Change *Change `json:"change,omitempty"`
 
 	// The field stored is true if the cluster was read from an existing folder. The field
 	// unfinished is true if the script that applies Change to the machines has not run to its end.
 	stored, unfinished bool
-	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
+	// recovering is set by [Cluster.DeclareLost]. It lifts the rule in [Cluster.Alter] that only one
+	// manager's machine may be retired at a time.
 	recovering bool
-	// Request is set by [Cluster.Alter] and [Cluster.Add].
+	// Request describes what the current command has asked for. [Cluster.Alter] and [Cluster.Add]
+	// fill it in.
 	Request Request `json:"-"`
 }
 
-// Request describes how the current command relates to the stored cluster.
+// Request describes what the current command asks for, compared with the cluster as it was saved in
+// the operator's folder: which hosts are new, and how the command relates to the previous [Change].
 type Request struct {
 	// Added names the hosts that are new.
 	Added []string
-	// Resumes means that an earlier change was still unfinished when this command began, so this
-	// command's plan also carries out the rest of that change.
+	// Resumes is true if the previous [Change] was still unfinished when this command started. This
+	// command's plan then finishes that change too.
 	Resumes bool
-	// Extends is the command line of the unfinished change, if this command adds work to it.
+	// Extends is set if this command adds more work to an unfinished [Change]. It is the command line
+	// that would have finished that change without the extra work.
 	Extends string
-	// Follows is the command line of the previous change, which has finished. It is only set if
-	// this command begins a new change.
+	// Follows is set if this command begins a new [Change] after an earlier one has finished. It is
+	// the command line of the earlier change.
 	Follows string
-	// PresumedDown lists the hosts that this command retires in the middle of another, unfinished
-	// change. That is only allowed for hosts that are down, so the plan checks that they are.
+	// PresumedDown lists the hosts that this command retires while an earlier [Change] is still
+	// unfinished. An operator may only do that to hosts that are down, so the plan verifies that
+	// these hosts don't respond.
 	PresumedDown []Host
 }
 
-// New returns a cluster without hosts. Its login on the engines is @ns_server, because that is the
-// only user who may open streams when a bucket is nearly out of memory.
+// New returns a cluster without hosts. Its managers and agents log in to the engines as the user
+// @ns_server, because the engine lets no other user open DCP streams when a bucket is nearly out of
+// memory.
 func New(managers int, daemon, bucket string) *Cluster {
 	return &Cluster{
 		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort,
@@ -89,17 +101,17 @@ func New(managers int, daemon, bucket string) *Cluster {
 	}
 }
 
-// Private is the folder with everything that stays on the operator's machine. No host can have the
-// same name.
+// Private is the subfolder of the operator's folder for the files that stay on the operator's
+// machine. Its name begins with an underscore, so it can't clash with a host's subfolder.
 const (
 	Private     = "_private"
 	Description = "cluster.json"
-	// format is the newest version of the folder's format. Format 1 lacks the fields User and
+	// format is the newest version of the format of cluster.json. Version 1 lacks the fields User and
 	// SystemPort.
 	//
-	// A folder in format 1 is left in that format for as long as possible, so that the release that
-	// created the folder can still use it. It is only converted when the cluster gets Addresses or
-	// a Change, because those fields require format 3.
+	// An existing file keeps its version for as long as possible, so that the release that created it
+	// can still read it. It is only upgraded when the Addresses or Change field is set, since those
+	// need version 3.
 	format = 3
 )
 
@@ -172,8 +184,9 @@ func (c *Cluster) HasManager(h Host) bool { return slices.Contains(c.ManagerHost
 // HasEtcd reports whether a host runs a member of etcd.
 func (c *Cluster) HasEtcd(h Host) bool { return c.Managers > 1 && c.HasManager(h) }
 
-// CheckIntact refuses a folder that has machines' files, but lacks a CA, a secret or cluster.json.
-// Generating a new CA or password would lock the machines out of their own cluster.
+// CheckIntact returns an error if the operator's folder belongs to an existing cluster, but has
+// lost a CA, a secret or cluster.json. The missing files must not simply be generated again,
+// because the machines wouldn't accept a new CA or password.
 func (c *Cluster) CheckIntact(dir string) error {
 	configurations, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
 	if err != nil {
@@ -186,9 +199,9 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// The command that creates a folder writes cluster.json last, so the file is missing if that
-	// command was interrupted. Repeating the command must work. So only require cluster.json if dir
-	// has a folder for a host that c doesn't list.
+	// A missing cluster.json isn't always a loss. It is written last when a folder is created, so the
+	// command may just have been interrupted, and repeating that command must work. So only require
+	// the file if the folder has a subfolder for a host that c doesn't know.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {
@@ -212,8 +225,8 @@ func (c *Cluster) CheckIntact(dir string) error {
 	return nil
 }
 
-// etcdIsNew reports whether the cluster is growing to several managers, and no machine has files
-// for etcd yet.
+// etcdIsNew reports whether etcd's files have yet to be generated, because the cluster is only now
+// going from one manager to several.
 func (c *Cluster) etcdIsNew(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, c.Hosts[0].Name, "etcd-ca.pem"))
 	return c.unfinished && c.Change.IntoEtcd && errors.Is(err, fs.ErrNotExist)
@@ -228,7 +241,9 @@ func (c *Cluster) Store(privateDir string) error {
 	return WriteFile(filepath.Join(privateDir, Description), text, 0o600)
 }
 
-// Without splits the hosts into those named in leftOut, which a plan skips, and the rest.
+// Without splits the cluster's hosts into the ones with the given names, which the operator wants a
+// plan to skip, and the rest. It fails if a name is unknown, or unless the rest includes a majority
+// of the managers.
 func (c *Cluster) Without(leftOut []string) (out, rest []Host, err error) {
 	for _, name := range leftOut {
 		if !slices.Contains(Names(c.Hosts), name) {

@@ -47,9 +47,9 @@ func Recover(dir string) (*Cluster, error) {
 	return c, c.Check()
 }
 
-// recoverManagers fills in the parts of c that only a manager's configuration file records,
-// including any nodes that c.Hosts lacks. It then moves the managers' hosts to the front of
-// c.Hosts. The argument address is the address of the host that the file belongs to.
+// recoverManagers helps to rebuild a lost cluster description, using the configuration file of the
+// manager at the given address. It adds the nodes that c.Hosts still lacks, and copies the settings
+// that only a manager's file has. It then moves the managers' hosts to the front of c.Hosts.
 func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	for _, n := range file.Nodes {
 		if !slices.Contains(Names(c.Hosts), n.Name) { // a machine that is down has no folder

@@ -19,33 +19,37 @@ import (
 //   - etcd gets a new CA, so neither the lost etcd members nor the lost managers can connect to it.
 //   - The cluster gets a new identity, so agents refuse the lost managers.
 type Recovery struct {
-	// ID names the files that record the progress on the surviving manager's machine.
+	// ID identifies this recovery. It is part of the names of the files that track the recovery's
+	// progress on the surviving manager's machine.
 	ID string `json:"id"`
 	// Backup is the path of a store backup on the surviving manager's machine, or empty.
 	Backup string `json:"backup,omitempty"`
 	// Rekeyed means that the engines' new password and etcd's new CA have been generated in the
 	// operator's folder, so they must not be generated again.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is the number of hosts that were in [Change].Leaving when the recovery began. The
-	// recovery itself removes the nodes of those hosts from the cluster. If the operator retires
-	// more hosts later, their nodes have to be retired in the usual way.
+	// Lost is the number of hosts that were declared lost, which is the length of [Change].Leaving at
+	// the start of the recovery. The recovery removes their nodes from the cluster. Hosts that the
+	// operator retires later go through the normal retirement steps.
 	Lost int `json:"lost,omitempty"`
 }
 
-// AllLost reports whether the change is a recovery, and no host has been retired since the recovery
-// began. In that case the recovery itself removes all the nodes that are leaving, and the plan
-// needs no separate step to retire them.
+// AllLost reports whether every host that the change retires was declared lost at the start of a
+// [Recovery]. If so, the recovery removes all of their nodes, and the plan needs no separate step
+// to retire them.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
-// DeclareLost is like [Cluster.Alter], but for the case that so many machines are lost that etcd
-// has no quorum. It retires the hosts named in lost, and gives the change a [Recovery]. It returns
-// true if it begins a new recovery, and false if it continues one that an earlier call began.
+// DeclareLost updates the cluster's description after so many machines were lost that etcd has no
+// quorum. Like [Cluster.Alter], it retires the named hosts and adds the new ones. It also attaches
+// a [Recovery] to the resulting change.
+//
+// It returns true if this starts a new recovery, and false if it resumes an unfinished one.
 func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup string) (begins bool, err error) {
 	if c.Managers == 1 || (c.unfinished && c.Change.IntoEtcd) {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
-	// An unfinished change may need a second recovery: after the first one has given the cluster a
-	// leader, a new machine may fail, and etcd may lose its quorum again.
+	// Decide whether this is a second recovery within the same unfinished change. That can happen if
+	// the first recovery has restored a leader, and then one of the new machines fails, so that etcd
+	// loses its quorum again.
 	again := !c.repeats(lost, hosts, 0) && Exists(dir, Private, SoleMember, Finished)
 	c.recovering = true
 	if _, err := c.Alter(dir, lost, hosts, 0); err != nil {
@@ -63,8 +67,8 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 	return begins, nil
 }
 
-// Survivors returns the hosts that are neither lost nor new. The first of them runs the
-// surviving manager.
+// Survivors returns the hosts that a [Recovery] starts from: the cluster's remaining hosts, without
+// those that are being added. The first one runs the only surviving manager.
 func (c *Cluster) Survivors() []Host {
 	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return slices.Contains(c.Change.Joining, h.Name) })
 }

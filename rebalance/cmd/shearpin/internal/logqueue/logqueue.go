@@ -12,8 +12,9 @@ import (
 const (
 	// maxQueued is the size of the backlog, in bytes, at which the queue is full.
 	maxQueued = 4 << 20
-	// writeTimeout is how long Write waits for its line to be written if there is no backlog. A
-	// reader that keeps up therefore gets every line, even if the process crashes right afterwards.
+	// writeTimeout is how long Write waits for its line to reach the output, if no other lines are
+	// queued. Thanks to this wait, a crash right after Write loses no line, as long as the program
+	// that reads the output keeps up.
 	writeTimeout = 10 * time.Millisecond
 	// fullTimeout is how long a reader gets to catch up with a burst, before lines are dropped.
 	fullTimeout = 500 * time.Millisecond

@@ -19,8 +19,9 @@ type board struct {
 	changed chan struct{}
 }
 
-// slot identifies a part of the page by the name of its event and, for per-bucket
-// parts, by its bucket.
+// slot identifies one independently updated part of the web page. The event field is the name of
+// the server-sent event that carries the part. The bucket field is only set for parts that exist
+// once per bucket.
 type slot struct{ event, bucket string }
 
 type part struct {
@@ -31,7 +32,8 @@ type part struct {
 
 func newBoard() *board { return &board{parts: map[slot]part{}, changed: make(chan struct{})} }
 
-// post stores value as the part in the given slot, unless the part is unchanged.
+// post stores new content for one part of the page, and wakes up the viewers. It does nothing if
+// the content hasn't changed.
 func (b *board) post(at slot, value any) {
 	data := encode(value)
 	b.mu.Lock()
@@ -45,15 +47,16 @@ func (b *board) post(at slot, value any) {
 	b.changed = make(chan struct{})
 }
 
-// keep removes the page's per-bucket parts from the board, except for those of the given buckets.
-// Parts that belong to no bucket stay.
+// keep discards the parts of the page that belong to deleted buckets. It must be given the set of
+// buckets that still exist.
 func (b *board) keep(buckets map[string]bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	maps.DeleteFunc(b.parts, func(at slot, _ part) bool { return at.bucket != "" && !buckets[at.bucket] })
 }
 
-// since returns the parts that are newer than a version, oldest first.
+// since returns the parts of the page that have changed after the given version of the board,
+// oldest change first. The returned channel is closed at the next change.
 func (b *board) since(version uint64) (newer []part, changed <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -31,7 +31,8 @@ type sentence struct {
 
 const shownEvents = 100
 
-// add takes the next events of the log, and returns the last notable ones, oldest first.
+// add processes new events from the manager's event log. It skips routine events, and returns the
+// updated list of recent events for the page, oldest first.
 func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 	for _, e := range events {
 		n.last = e.Seq
@@ -44,8 +45,9 @@ func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 	return slices.Clone(n.events)
 }
 
-// fold merges a replication event into a recent event of the same type, and reports whether it did.
-// One dead node causes hundreds of such events.
+// fold keeps replication events from flooding the page, since one dead node causes hundreds of
+// them. If a recent entry has the same event type, fold just increments that entry's counter, and
+// returns true.
 func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
 	if !strings.HasPrefix(e.Type, "dcp") {
 		return false

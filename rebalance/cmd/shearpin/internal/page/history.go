@@ -29,8 +29,9 @@ type History struct {
 	marks   []mark
 }
 
-// sample holds the peak values within one sampleInterval, so that short outages are visible. At is
-// in milliseconds since 1970.
+// sample is one point on the page's graphs. It covers one sampleInterval, and holds the highest
+// values seen in that time, so that even a short outage is visible. At is in milliseconds since
+// 1970.
 type sample struct {
 	At       int64  `json:"at"`
 	Ops      uint64 `json:"ops"`
@@ -85,8 +86,8 @@ func (h *History) mark(at time.Time, text string) {
 	h.marks = tail(append(h.marks, mark{at.UnixMilli(), text}), maxMarks)
 }
 
-// Record takes samples until ctx ends. It only asks for the whole status after a change, and at
-// most once a second.
+// Record samples the figures for the page's graphs once a second, until ctx ends. It only fetches
+// the cluster's full status again when an event indicates that the figures may have changed.
 func (h *History) Record(ctx context.Context, status func(context.Context) (cluster.Status, error), nodes func() []cluster.NodeStatus) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()

@@ -26,10 +26,11 @@ type Source struct {
 // viewers share the same polls.
 type Live struct {
 	source Source
-	// Recent must receive events from the start, because people only open the page once something
-	// is wrong.
+	// Recent must be fed the cluster's events from the moment the manager starts, even while nobody
+	// is viewing the page. People usually only open the page after something has gone wrong.
 	Recent Recent
-	// History must also receive events from the start, and its Record method must be running.
+	// History must be fed the cluster's events from the moment the manager starts, like Recent. The
+	// caller must also run [History.Record].
 	History *History
 
 	mu sync.Mutex
@@ -48,7 +49,7 @@ type session struct {
 // NewLive returns a Live without viewers.
 func NewLive(source Source) *Live { return &Live{source: source, History: newHistory()} }
 
-// Viewer is a user who has opened the page.
+// Viewer describes a user who has the manager's web page open in a browser.
 type Viewer struct {
 	Name  string `json:"name"`
 	Admin bool   `json:"admin"`

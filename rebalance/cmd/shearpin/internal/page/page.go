@@ -27,15 +27,16 @@ var Patterns = []string{"GET /{$}", "GET /page/{file}"}
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'%s; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// mediaTypes maps extensions to media types. The machine's own table isn't used, because it may
-// list scripts as plain text.
+// mediaTypes maps file extensions to Content-Type values. We don't use the operating system's MIME
+// table, because it may map .js to text/plain.
 var mediaTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8",
 	".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// Files serves the page and its assets. The page is allowed to probe the URLs in managers, so that
-// it can follow a change of leader.
+// Files serves the web page and its assets. The page's content security policy allows requests to
+// the given URLs of the cluster's managers, so that the page can find the new leader when the
+// leader changes.
 func Files(managers []string, w http.ResponseWriter, r *http.Request) {
 	others := ""
 	for _, manager := range managers {

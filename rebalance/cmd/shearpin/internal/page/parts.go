@@ -14,10 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file defines the payloads of the stream's events. Only the page of the same
-// release reads them.
+// This file defines the JSON payloads of the server-sent events that update the web page. They are
+// only read by the page's own scripts, which always come from the same release.
 
-// failure replaces a part that could not be fetched.
+// failure is sent to the page instead of the usual payload if the data could not be fetched.
 type failure struct {
 	Error string `json:"error"`
 }
@@ -35,7 +35,8 @@ func (l *Live) postTree(ctx context.Context, b *board) {
 	b.post(slot{event: "tree"}, tree)
 }
 
-// postStatus updates the parts of the page that need no query to a node.
+// postStatus refreshes the parts of the web page whose data the manager can supply without
+// contacting any node.
 func (l *Live) postStatus(ctx context.Context, b *board, log *notableEvents, broken []cluster.ReplicationRecord) {
 	b.post(slot{event: "moves"}, l.Recent.timeline(time.Now()))
 	b.post(slot{event: "history"}, l.History.graphs(time.Now()))
@@ -80,16 +81,18 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	return o
 }
 
-// brokenLinks tracks the replications that have failed, or were not up at either of the last two
-// polls, so that the page can show them promptly. The cluster's status is too slow for that: it
-// only reports such replications after the next janitor run. That run may be a minute away, and the
-// janitor doesn't run at all during a maintenance window.
+// brokenLinks detects broken replications, so that the page can show them promptly. A replication
+// counts as broken if it has failed, or if it was down in two consecutive polls.
+//
+// The cluster's status reports broken replications too, but only after the next janitor run. That
+// may be a minute away, and during a maintenance window the janitor doesn't run at all.
 type brokenLinks struct {
 	notUp  map[dcp.Replication]bool
 	broken atomic.Pointer[[]cluster.ReplicationRecord]
 }
 
-// update handles the result of a poll. Calls must not overlap.
+// update recomputes the list of broken replications from the latest poll of all replications. It
+// must not be called concurrently.
 func (l *brokenLinks) update(records []cluster.ReplicationRecord) {
 	var broken []cluster.ReplicationRecord
 	notUp := map[dcp.Replication]bool{}

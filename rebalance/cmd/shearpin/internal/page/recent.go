@@ -37,7 +37,8 @@ type vbucket struct {
 	VB     uint16 `json:"vb"`
 }
 
-// move is one row of the timeline. Times are in milliseconds since 1970.
+// move is a vbucket move, as shown in one row of the page's rebalance timeline. Times are in
+// milliseconds since 1970.
 type move struct {
 	vbucket
 	From  string `json:"from"`

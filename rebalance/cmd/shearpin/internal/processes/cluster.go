@@ -28,13 +28,14 @@ import (
 
 // Options say how the processes are started. The zero value works.
 type Options struct {
-	// Agents gives each node an agent. Otherwise the managers replicate.
+	// Agents starts an agent for each node. Without agents, the managers run the replication streams
+	// themselves.
 	Agents bool
 	// Credentials are the login of managers and agents on the engines; nil disables authentication.
 	Credentials *kv.Credentials
 	// Engine lists additional flags for each engine.
 	Engine []string
-	// Faults gives each engine a disk, and an address at which faults can be injected.
+	// Faults enables each engine's fault injection API. It also gives each engine a data directory.
 	Faults bool
 	// Manager holds additional keys for the configuration of each manager.
 	Manager map[string]any

@@ -50,8 +50,8 @@ func (c *Cluster) StartEtcd(ctx context.Context, program string, members int) er
 	return c.StartMembers(ctx, c.etcd...)
 }
 
-// StartMembers starts members of etcd again, with their data. A member is only up once
-// there is a quorum.
+// StartMembers restarts etcd members with their existing data, and waits until they are ready. It
+// starts them concurrently, because a member only becomes ready once a quorum is running.
 func (c *Cluster) StartMembers(ctx context.Context, members ...*Member) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, m := range members {

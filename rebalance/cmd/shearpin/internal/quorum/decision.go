@@ -15,11 +15,13 @@ type Member struct {
 	Name    string
 	URL     string
 	Learner bool
-	// Works means that the member votes, and has just answered a request that needs the quorum.
+	// Works means that the member is a voter, and is healthy: it has just answered a request that
+	// only succeeds with a quorum.
 	Works bool
 }
 
-// Action is a change to the members. The zero value means that nothing is left to do.
+// Action is a change to etcd's membership, such as adding or removing a member. The zero value
+// means that no change is needed.
 type Action string
 
 // The actions, as they are reported.
@@ -35,8 +37,9 @@ type Step struct {
 	Member Member
 }
 
-// Goal returns the next step for the current members, or why no step is safe. It has no state, so
-// an interrupted change can be repeated.
+// Goal describes a desired membership of etcd. Given the current members, it returns the next step
+// towards that membership, or an error if no step is safe. A Goal keeps no state between calls, so
+// an interrupted change can simply be run again.
 type Goal func(members []Member) (Step, error)
 
 // Join adds the machine at url as a learner, which is a member that doesn't count toward the
@@ -54,8 +57,8 @@ func Join(url string, hasData bool) Goal {
 		case own.Works:
 			return Step{}, fmt.Errorf("%s works, but its data is not on this machine", url)
 		}
-		// A member that has lost its data has forgotten its votes, and must not return
-		// under the same ID.
+		// The member has run before, but has lost its data, including its record of its Raft votes. It
+		// must not rejoin under the same ID, so remove it first.
 		return Remove([]string{url}, true)(members)
 	}
 }
@@ -77,8 +80,9 @@ func Promote(url string) Goal {
 	}
 }
 
-// Remove removes the members at urls, beginning with those that aren't working voters, because the
-// quorum doesn't depend on them. With onlyDown, working voters are kept.
+// Remove returns a goal that removes the members with the given URLs. It removes learners and
+// unresponsive members first, because the quorum doesn't depend on them. If onlyDown is true, it
+// removes only those, and keeps the healthy voters.
 func Remove(urls []string, onlyDown bool) Goal {
 	return func(members []Member) (Step, error) {
 		i := slices.IndexFunc(members, func(m Member) bool { return slices.Contains(urls, m.URL) && !m.Works })

@@ -56,7 +56,8 @@ func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([
 	}
 }
 
-// take executes step through one of the endpoints.
+// take makes the membership change that the step describes, by sending a request to any one of the
+// endpoints.
 func take(ctx context.Context, o etcd.Options, endpoints map[uint64]string, step Step) error {
 	for _, endpoint := range endpoints {
 		return call(ctx, o, endpoint, func(ctx context.Context, c *clientv3.Client) (err error) {
@@ -74,8 +75,11 @@ func take(ctx context.Context, o etcd.Options, endpoints map[uint64]string, step
 	return errors.New("no other member of etcd answers")
 }
 
-// survey returns the members, and the endpoints of those that work, by ID. The configured endpoints
-// may be outdated, so it also asks the members that those endpoints list.
+// survey returns etcd's members. It also returns the client endpoints of the healthy voters, keyed
+// by member ID.
+//
+// The configured endpoints may be outdated. So survey first asks them for the list of members, and
+// then also contacts the members that the configuration lacks.
 func survey(ctx context.Context, o etcd.Options) (members []Member, endpoints map[uint64]string, err error) {
 	lists, err := list(ctx, o, o.Endpoints)
 	var known *clientv3.MemberListResponse

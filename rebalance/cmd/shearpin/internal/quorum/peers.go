@@ -21,9 +21,12 @@ type peerMember struct {
 	ClientURLs []string `json:"clientURLs"`
 }
 
-// HasRun reports whether any peer knows that a member has run at url. It queries the peer port, as
-// a new etcd member does, because that works without a quorum. Unresponsive peers are ignored,
-// because no peer responds before the cluster's first start.
+// HasRun reports whether an etcd member has ever run at the given URL, according to any of the
+// given peers.
+//
+// It asks the peers through etcd's peer port, as a starting member does, because that works without
+// a quorum. It ignores peers that don't respond, since none of them responds before etcd's first
+// start.
 func HasRun(ctx context.Context, encryption *tls.Config, peers []string, url string) bool {
 	resolve.System.Await(ctx, peers...)
 	client := &http.Client{Transport: &http.Transport{

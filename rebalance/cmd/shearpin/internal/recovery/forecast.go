@@ -35,12 +35,14 @@ var consequences = [...]string{
 type Bucket struct {
 	vbuckets int
 	best     map[uint16]bestCopy
-	// unloaded are the survivors whose engines haven't loaded the bucket. Their copies are taken
-	// from the stored map.
+	// unloaded names the surviving nodes whose engines haven't loaded this bucket, and so can't say
+	// which vbuckets they have. For those nodes, the forecast relies on the vbucket map in the store.
 	unloaded []string
 }
 
-// Lines describes the loss, and names every vbucket.
+// Lines describes for the operator what the bucket will lose in the recovery. It groups the
+// vbuckets by what is left of them (the active, only a replica, or nothing), and lists each group
+// on one line.
 func (b Bucket) Lines() (lines []string) {
 	var groups [len(consequences)][]uint16
 	for vb := range b.vbuckets {
@@ -96,7 +98,8 @@ func Forecast(ctx context.Context, config rebalance.Config, old store.Store, sur
 	return buckets, nil
 }
 
-// assume adds the copies that a node has according to the store.
+// assume adds a node's vbucket copies to b, going by the vbucket map in the store. It is the
+// fallback for a node whose engine hasn't loaded the bucket.
 func (b Bucket) assume(doc store.BucketDoc, node string) Bucket {
 	for vb, chain := range doc.Map {
 		if chain.Active() == node {
@@ -109,7 +112,8 @@ func (b Bucket) assume(doc store.BucketDoc, node string) Bucket {
 	return b
 }
 
-// addCopies adds an engine's copies to buckets, and returns the buckets that it has loaded.
+// addCopies asks one surviving engine which vbucket copies it has, and records them in the map of
+// buckets. It returns the names of the buckets that the engine has loaded.
 func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (loaded []string, err error) {
 	engine, err := kv.Connect(ctx, at, "")
 	if err != nil {
@@ -127,8 +131,8 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return nil, err
 		}
-		// If the engine's map has another number of vbuckets than we have recorded, the engine's
-		// bucket is newer than the stored one. Use the engine's number.
+		// If the engine and the store disagree on the number of vbuckets, the store is out of date: the
+		// engine has a newer bucket of this name. Use the engine's number.
 		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}

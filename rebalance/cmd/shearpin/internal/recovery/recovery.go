@@ -21,12 +21,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Lost is the store's record of the last recovery. It is written once the lost nodes have been
-// failed over. Releases before 0.6 ignore it.
+// Lost lists the nodes that the last recovery gave up as lost. It is saved in the store once those
+// nodes have been failed over. Releases before 0.6 ignore it.
 //
-// Managers only use it to warn of lost machines that answer. So if the store is an outdated copy,
-// the worst outcome is that the warning is missing, or is about a machine from an earlier recovery.
-// A recovery deletes the record that it inherits from the old store: see [fill].
+// Managers only use it to warn the operator if a lost machine comes back. So an outdated copy of
+// the store does little harm: a warning may be missing, or may concern a machine from an earlier
+// recovery. Each recovery deletes the previous recovery's record: see [fill].
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
 	// WatchUntil is when managers stop probing the lost nodes' addresses, which may be reassigned
@@ -47,8 +47,9 @@ func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
 	return record.Last(), err
 }
 
-// Answering returns the nodes in lost whose addresses accept connections, except for addresses that
-// now belong to members. It doesn't log in, because a lost machine must not learn the new password.
+// Answering finds lost machines that have come back. It returns the lost nodes whose addresses
+// accept TCP connections, but skips addresses that current members have taken over. It only
+// connects and doesn't log in, because a lost machine must not learn the new password.
 func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []rebalance.Node) []rebalance.Node {
 	var addrs []string
 	for _, node := range lost {
@@ -69,13 +70,14 @@ func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []reba
 	return slices.DeleteFunc(slices.Clone(lost), func(n rebalance.Node) bool { return !answers[n.Addr] })
 }
 
-// Run carries out a recovery in three steps:
-//   - It copies the old store into config.Store, unless an earlier call has done so.
-//   - It corrects the maps according to what the surviving nodes have.
-//   - It fails all other nodes over, and removes them from the cluster.
+// Run rebuilds a cluster from its surviving nodes, in three steps:
 //
-// Run can be repeated as long as no manager has used the new store. Vbuckets that have no copy left
-// are recreated by the next rebalance.
+//  1. It copies the old store into config.Store, unless an earlier call has done so.
+//  2. It corrects the vbucket maps to match the copies that the survivors really have.
+//  3. It fails over all other nodes, and removes them from the cluster.
+//
+// Vbuckets without a surviving copy are recreated empty by the next rebalance. It is safe to call
+// Run again, as long as no manager has used the new store.
 func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
 	buckets, err := Forecast(ctx, config, old, survivors)
 	if err != nil {
@@ -115,8 +117,9 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 	return nil
 }
 
-// whenIdle retries change for as long as it is refused because the manager has resumed a rebalance
-// or a failover, or is rebuilding replicas.
+// whenIdle calls a function that changes the cluster, and retries it for as long as it fails
+// because a rebalance or a failover is running. The cluster may start those by itself, to resume
+// interrupted work or to rebuild replicas. whenIdle stops a running rebalance before it retries.
 func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() error) error {
 	for {
 		err := change()
@@ -134,7 +137,8 @@ func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() err
 	}
 }
 
-// identity is the cluster's identity, as package nodes stores it.
+// identity is the store's record of the cluster's identity. Its format must match the record that
+// the nodes package writes.
 type identity struct {
 	rebalance.ClusterIdentity
 
@@ -142,10 +146,13 @@ type identity struct {
 	FormerNodes []string `json:"former_nodes"`
 }
 
-// changeUUID gives the store a new cluster UUID, and lets the new cluster take over the survivors.
-// Agents refuse a manager whose leadership term is lower than one that they have seen. The term
-// that an outdated store or this machine's clock produces may well be too low. A new UUID avoids
-// that refusal, because agents only compare terms within one cluster.
+// changeUUID gives the cluster a new UUID in the store, and records that the cluster may take over
+// the surviving nodes from its former UUID.
+//
+// Without a new UUID, the agents might reject the recovered cluster's manager. An agent rejects a
+// manager whose leadership term is lower than one that it has already seen. The new term comes from
+// a possibly outdated store or from this machine's clock, so it may well be lower. But agents only
+// compare terms that belong to the same cluster UUID.
 func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	kept := catalog.Keep[identity](s, "identity")
 	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
@@ -157,7 +164,8 @@ func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	return kept.Save(ctx, next)
 }
 
-// fill copies the old store into the new one, unless an earlier attempt has done so.
+// fill copies the contents of the old store into the new store, unless an earlier attempt has done
+// so. It first deletes the [Lost] record of any earlier recovery from the old store.
 func fill(ctx context.Context, fresh, old store.Store) error {
 	_, revision, err := old.Get(ctx, lostKey)
 	if err == nil { // the record of an earlier recovery would pass for this one's

@@ -44,8 +44,9 @@ func Issue(c *layout.Cluster, privateDir string, renew bool) error {
 	return err
 }
 
-// CutShort returns when the CA expires. The result short is true if the CA expires before a new
-// certificate would reach the end of its usual lifetime.
+// CutShort returns the expiry time of the cluster's CA. It also reports whether that would cut a
+// new certificate's life short, because the CA has less time left than certificates are normally
+// issued for.
 func CutShort(dir string) (end time.Time, short bool, err error) {
 	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, layout.Private, "ca.pem"), filepath.Join(dir, layout.Private, "ca.key"))
 	if err != nil {

@@ -33,10 +33,10 @@ func authorities(c *layout.Cluster) []authority {
 	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
 }
 
-// Trusted returns the source from which to copy the CA file that machines know by the name file.
-// The result is a path relative to the private folder. Normally it is the argument usual. While the
-// CAs are being replaced, it is the file in [layout.BothCAs] instead, which contains both the old
-// and the new CAs.
+// Trusted returns the path, relative to the private folder, of the CA certificates that machines
+// should currently trust. Normally that is the path passed as usual. During a CA replacement, it is
+// instead the file with the given name in [layout.BothCAs], which contains both the old and the new
+// CAs.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)
@@ -44,9 +44,11 @@ func Trusted(privateDir, file, usual string) string {
 	return usual
 }
 
-// CheckReplacement refuses a command that conflicts with an unfinished replacement of the CAs or
-// secrets. Such a command would give a machine a password or certificates that don't match those of
-// the other machines. Call it after changing the hosts in c, and before calling folder.Write.
+// CheckReplacement returns an error if the current command can't run because a replacement of the
+// CAs, or of the password and tokens, is still unfinished. The command could otherwise give one
+// machine a password or certificates that the other machines don't accept.
+//
+// Call it after updating the hosts in c, but before folder.Write.
 func CheckReplacement(c *layout.Cluster, dir string, renew bool) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	switch {
@@ -79,8 +81,9 @@ func CheckReplacement(c *layout.Cluster, dir string, renew bool) error {
 	return nil
 }
 
-// Trust creates new CAs, unless an earlier call did, and adds them to the files that machines and
-// clients trust.
+// Trust begins a CA replacement in the operator's folder. It creates the new CAs, unless an earlier
+// call has done so. It then overwrites the CA files for machines and clients with versions that
+// contain both the old and the new CAs.
 func Trust(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	if !layout.Replacing(dir) {
@@ -102,7 +105,8 @@ func Trust(c *layout.Cluster, dir string) error {
 	return nil
 }
 
-// copies returns the paths of the files with this name in [layout.Cluster.Folders].
+// copies returns the paths of all copies of a file in the operator's folder. It looks for the
+// file's name in each of [layout.Cluster.Folders].
 func copies(c *layout.Cluster, dir, name string) (paths []string) {
 	for _, folder := range c.Folders() {
 		if layout.Exists(dir, folder, name) {
@@ -146,9 +150,9 @@ func makeAuthorities(c *layout.Cluster, dir string) error {
 	return os.Remove(draft)
 }
 
-// bundle concatenates the certificates in the files at paths, without duplicates. The files are
-// copies of one CA file, and normally identical. They can differ if the private folder was lost in
-// the middle of an earlier CA replacement.
+// bundle merges several copies of a CA file into one, in which each certificate appears once. The
+// copies are normally identical. They can differ if an earlier CA replacement was left half done
+// because the operator's private folder was lost.
 func bundle(paths []string) (all []byte, err error) {
 	for _, path := range paths {
 		rest, err := os.ReadFile(path)
@@ -217,8 +221,9 @@ func Install(c *layout.Cluster, dir string) error {
 	return os.RemoveAll(installed)
 }
 
-// ReplaceEtcd replaces etcd's CA in one step, which locks out every member that still has a
-// certificate from the old CA. The argument draft is the folder in which the new CA is created.
+// ReplaceEtcd replaces etcd's CA at once, without a period in which both the old and the new CA are
+// trusted. Any etcd member that still has a certificate from the old CA is thus locked out. The new
+// CA is generated in the draft folder, and then copied into the private folder.
 func ReplaceEtcd(privateDir, draft string) error {
 	if _, err := transport.Issue(draft, transport.Pairs{}); err != nil {
 		return err

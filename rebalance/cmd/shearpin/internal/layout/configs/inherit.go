@@ -44,14 +44,17 @@ var addressKeys = []string{
 	"listen-peer-urls", "listen-client-urls", "listen-metrics-urls",
 }
 
-// listKeys are the configuration keys that list the cluster's nodes, managers or etcd members. They
-// are updated from the cluster's description, as in [Relist], rather than merged like other keys.
+// listKeys are the configuration keys that list the cluster's nodes, managers or etcd members. When
+// a joining host inherits a running machine's configuration, these keys get special treatment: they
+// are brought up to date with the cluster's description, as [Relist] does.
 var listKeys = []string{"nodes", "managers", "etcd.endpoints", initialCluster, initialState}
 
-// Inheritance builds the configurations of a host that joins a running cluster.
+// Inheritance builds the configuration files for a host that joins a running cluster (the heir), by
+// copying the settings of a machine that is already running (the donor).
 type Inheritance struct {
-	// Files lists the files that inherited settings refer to. It maps each file's path on the donor
-	// to its path in the heir's /etc/shearpin.
+	// Files lists the files that must be copied to the joining host, because its inherited settings
+	// refer to them. Each key is a path on the running machine, and its value is the destination,
+	// relative to /etc/shearpin.
 	Files map[string]string
 	// Notes are messages for the operator. They say where the joining host's settings differ from
 	// those of the machine that it inherits from.
@@ -120,10 +123,13 @@ func parse(text []byte, into *yaml.MapSlice) error {
 // host the file is for.
 func firstLine(text []byte) []byte { return text[:bytes.IndexByte(text, '\n')+1] }
 
-// versions holds the same configuration section from four sources. The fields donor and heir come
-// from the actual files of the running machine and the joining host. The fields donorDefault and
-// heirDefault are what the template generates for those two hosts, so comparing with them reveals
-// the operator's edits.
+// versions holds four versions of one configuration section, for merging:
+//
+//   - donor is from the running machine's actual file.
+//   - heir is from the joining host's actual file.
+//   - donorDefault and heirDefault are what the template generates for those two hosts.
+//
+// Wherever an actual file differs from its default, the operator has edited it.
 type versions struct{ donor, donorDefault, heir, heirDefault yaml.MapSlice }
 
 func (v versions) section(key string) versions {
@@ -176,10 +182,13 @@ func (in *Inheritance) mergeKey(file, prefix, key string, v versions) any {
 	return own
 }
 
-// translate adapts an address setting of the running machine for the joining host, by replacing the
-// former's address with the latter's. The setting is a HOST:PORT or a comma-separated list of URLs.
-// Wildcard and loopback addresses work on any machine, so they are kept. If the setting has any
-// other address, ok is false.
+// translate rewrites an address setting that a joining host inherits from a running machine. The
+// setting is a HOST:PORT or a comma-separated list of URLs. Each address in it is handled as
+// follows:
+//
+//   - The running machine's address becomes the joining host's address.
+//   - A wildcard or loopback address is kept, since it works on any machine.
+//   - Any other address can't be translated, and makes translate return false.
 func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	text, isText := addresses.(string)
 	if !isText {
@@ -199,9 +208,9 @@ func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	return strings.Join(parts, ","), true
 }
 
-// adoptFiles finds the file paths in the value of an inherited setting, and passes each one to
-// [Inheritance.adoptFile], which records the files to copy. It returns the value with those paths
-// changed to the ones on the joining host.
+// adoptFiles rewrites the file paths in a setting that a joining host inherits, so that they point
+// to that host's own copies of the files. It searches nested lists and sections, and calls
+// [Inheritance.adoptFile] for each path.
 func (in *Inheritance) adoptFiles(key string, setting any) any {
 	switch setting := setting.(type) {
 	case []any:
@@ -224,13 +233,16 @@ func (in *Inheritance) adoptFiles(key string, setting any) any {
 	return setting
 }
 
-// adoptFile takes the path of a file on the running machine, and returns the path that its copy
-// will have on the joining host, relative to /etc/shearpin. It adds the file to in.Files, unless it
-// is a CA file, key or certificate that the joining host gets from its own folder.
+// adoptFile arranges for a file on the running machine to be copied to the joining host, by adding
+// it to in.Files. It returns the file's path on the joining host, relative to /etc/shearpin. CA
+// files, keys and certificates that are issued for the joining host are not copied.
 //
-// A file from outside /etc/shearpin is placed in /etc/shearpin/inherited, for two reasons. It lets
-// the configuration be checked before anything is installed. And the files are installed as root,
-// so the running machine must not be able to choose an arbitrary destination.
+// A file from outside /etc/shearpin is copied to below /etc/shearpin/inherited instead of to its
+// original path, for two reasons:
+//
+//   - The configuration can then be checked before anything is installed.
+//   - Files are installed as root, so the running machine must not get to choose an arbitrary
+//     destination.
 func (in *Inheritance) adoptFile(name string) string {
 	const home = "/etc/shearpin/"
 	absolute := path.Clean(name)

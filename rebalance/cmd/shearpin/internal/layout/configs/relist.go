@@ -14,12 +14,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// Relist updates the lists of machines in the configuration file at path, without disturbing the
-// operator's edits to other keys.
+// Relist updates the lists of nodes, managers and etcd members in a configuration file, and
+// preserves the operator's edits to everything else. It takes the new entries from a freshly
+// generated version of the same file.
 //
-// The argument fresh is a newly generated version of the same file. For each node that is named in
-// nodes, Relist copies the node's entry from that version, or removes the entry if that version has
-// none. If managers is true, Relist also copies the lists of managers and etcd members.
+// In the list of nodes, it only touches the named nodes. Each one's entry is copied from the fresh
+// version, or removed if the fresh version has none. The lists of managers and etcd members are
+// only updated if the last argument is true.
 func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	var want yaml.MapSlice
 	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
@@ -126,7 +127,8 @@ func set(keys yaml.MapSlice, to yaml.MapItem) yaml.MapSlice {
 	return keys
 }
 
-// replaceKey replaces the lines of a top-level key, or appends them.
+// replaceKey replaces a top-level key and its value in a YAML text with the given block of lines.
+// If the text lacks the key, the block is appended.
 func replaceKey(text, key, block string) string {
 	lines := slices.Collect(strings.Lines(strings.TrimSuffix(text, "\n") + "\n"))
 	from := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, key+":") })
@@ -142,12 +144,12 @@ func replaceKey(text, key, block string) string {
 	return strings.Join(slices.Replace(lines, from, end, block), "")
 }
 
-// keptComments returns the YAML comments to keep when the value of the key at path is replaced. The
-// arguments from and to are the old and the new value. The result is indexed by YAML paths in the
-// new value: a comment on a list item follows the item to its new index, or is dropped if the item
-// is gone.
+// keptComments carries YAML comments over when a key's value is replaced. It is given all comments
+// of the file, the key's path, and the old and the new value. It returns the comments for the new
+// value, indexed by YAML path. A comment on a list item moves with that item to its new index, or
+// is dropped if the item is gone.
 //
-// A comment that follows a closing brace is always lost, because the YAML library drops it.
+// A comment after a closing brace is always lost, because the YAML library drops it.
 func keptComments(all yaml.CommentMap, path string, from, to any) yaml.CommentMap {
 	moves := map[string]string{path + ".": path + "."}
 	old, _ := from.([]any)

@@ -17,9 +17,9 @@ import (
 //go:embed *.yaml
 var templates embed.FS
 
-// wildcardAddress returns the address for listening on all of a host's interfaces. Listening on the
-// host's own address would not always work: in a cloud, that address may not be assigned to any of
-// the interfaces.
+// wildcardAddress returns the address at which a host listens on all of its interfaces:
+// 0.0.0.0:PORT, or [::]:PORT for an IPv6 host. A host can't always listen on the address by which
+// others reach it, because in a cloud none of its interfaces may have that address.
 func wildcardAddress(h layout.Host, port int) string {
 	if strings.Contains(h.Address, ":") {
 		return layout.Host{Address: "::"}.At(port)
@@ -48,8 +48,9 @@ func Render(c *layout.Cluster, name string, h layout.Host) ([]byte, error) {
 	return text.Bytes(), err
 }
 
-// checkRendered refuses a configuration that the manager or the agent would refuse. The script
-// checks it again on the machine, along with its files.
+// checkRendered returns an error if the manager or the agent would reject a generated configuration
+// file. It doesn't check the files that the configuration refers to. The deployment script does
+// that later, when it checks the configuration again on the machine.
 func checkRendered(path string, text []byte) (err error) {
 	switch filepath.Base(path) {
 	case "agent.yaml":

@@ -17,12 +17,12 @@ import (
 // to parse JSON or YAML. The running script pipes a machine's output into the shearpin program,
 // which calls these functions: see operator/decide.sh.
 
-// CheckNodes checks that the operator's folder knows every node that a machine has reported. The
-// arguments names and addresses list the hosts that the folder knows. If addresses is empty,
-// addresses are not compared.
+// CheckNodes detects an outdated operator's folder. It returns an error if a machine reports a node
+// whose name or address is not among the given ones, which come from the folder. If no addresses
+// are given, addresses aren't checked.
 //
-// The argument answer is the machine's report: either the output of "shearpin nodes --json", or a
-// manager's configuration file. For a configuration file, only the addresses are compared.
+// The machine's report is either the output of "shearpin nodes --json", or a manager's
+// configuration file. In a configuration file, only the addresses are checked.
 func CheckNodes(answer []byte, names, addresses []string) error {
 	const stale = "The folder is out of date, or the machine belongs to another cluster. Get a copy from whoever made the last change"
 	var listed struct{ Nodes []struct{ Name, Addr string } }

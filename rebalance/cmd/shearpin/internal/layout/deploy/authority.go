@@ -6,9 +6,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// caPlan returns a plan with the opening steps that the three phases of a CA replacement share. The
-// argument step names the phase, and out lists the hosts to skip. If the script finds that the
-// whole replacement has already finished, it exits with the status given in ended.
+// caPlan starts the plan for one phase of a CA replacement: "trust", "switch" or "drop". It adds
+// the opening steps that all three phases share. The hosts in the out list are skipped.
+//
+// If the whole replacement turns out to be finished already, the plan's script exits early. The
+// ended parameter is its exit status in that case.
 func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Plan {
 	p := &Plan{Notes: []string{note}, command: layout.CommandLine("replace-ca", step)}
 	pl.claim(p, nil, nil)
@@ -20,12 +22,12 @@ func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Pl
 	return p
 }
 
-// TrustPlan returns the plan for the first step of a CA replacement, which makes the machines trust
-// the new CAs as well as the old ones. Call folder.Trust before running it.
+// TrustPlan returns the plan for the first step of a CA replacement, after which the machines trust
+// both the old and the new CAs. Call folder.Trust before running the plan.
 //
-// The plan skips the hosts in out and works on those in hosts; [layout.Cluster.Without] returns
-// both lists. The argument expired says whether a certificate in use has expired, as reported by
-// authority.Expired.
+// The first two arguments are the hosts to skip and the hosts to update, as returned by
+// [layout.Cluster.Without]. The third is the result of authority.Expired: whether a certificate in
+// use has expired.
 func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	p := pl.caPlan("trust", "1", out, "Clients keep working.")
 	managers, both := pl.ManagersAmong(hosts), privatePath(pl.dir, layout.BothCAs)
@@ -36,9 +38,9 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	for _, h := range hosts {
 		p.check("Check the CAs of "+h.Name, on(h, "require_node; check_cluster", pl.caFiles(h)).with(both), isUp(h))
 	}
-	// If the certificates have expired, don't depend on the managers or on etcd. There may be no
-	// leader to ask for the nodes. And a restarted etcd member can't rejoin until the machines have
-	// switched to the new CAs, so restartEtcd below must not wait for the members.
+	// With expired certificates, the managers and etcd may not work. So skip the check of the node
+	// list, which needs a leader. Also tell restartEtcd below not to wait for the etcd members,
+	// because a restarted member can't rejoin until it has a new certificate.
 	if !expired {
 		p.chooseManager("true", managers)
 		pl.requireNodes(p)
@@ -53,9 +55,9 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	return p
 }
 
-// SwitchPlan returns the plan for the second step of a CA replacement, which installs the new keys
-// and certificates on the given hosts, and skips those in out. Call folder.Switch first, and pass
-// its result as outKeys.
+// SwitchPlan returns the plan for the second step of a CA replacement, which installs new keys and
+// certificates on the machines. The first two arguments are the hosts to skip and the hosts to
+// update. Call folder.Switch first, and pass its result as outKeys.
 func (pl Planner) SwitchPlan(out, hosts []layout.Host, outKeys []string) *Plan {
 	p := pl.caPlan("switch", "1", out, "Nothing restarts. Clients that don't trust the new CA yet can't connect any more.")
 	pl.requireTrust(p, "it may lack the new CAs, and would then be locked out; use --without NAME to accept this", hosts)
@@ -101,9 +103,12 @@ const agentsRestart = "Agents and managers restart, which delays durable writes 
 
 func (p *Plan) awaitAgents() { p.add("Wait for all agents", onManager(awaitAgents)) }
 
-// requireTrust adds checks that stop the plan unless the operator's folder has switched to the new
-// CAs, and each of the given hosts is up and trusts the new CAs. If a host is down, the error
-// message includes reason, which says why the host can't be skipped.
+// requireTrust adds steps that stop the plan unless all of the following hold:
+//
+//   - The operator's folder has switched to the new CAs.
+//   - The given hosts are up. If one isn't, the error includes the given reason why it can't be
+//     skipped.
+//   - The given hosts trust the new CAs.
 func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)),
 		"shearpin machines replace-ca switch comes first.")
@@ -114,16 +119,17 @@ func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	}
 }
 
-// requireNodes stops the plan if the cluster has a node that the folder doesn't list, because the
-// plan would lock that node out.
+// requireNodes adds a step that stops the plan if the running cluster has a node that the
+// operator's folder doesn't know. That node would miss out on the new certificates or password, and
+// be locked out of the cluster.
 func (pl Planner) requireNodes(p *Plan) {
 	p.require("Check that the folder has all nodes", locally("require_nodes", strings.Join(layout.Names(pl.Hosts), " ")),
 		"The cluster is not ready. No machine has been changed.")
 }
 
-// replaceCAs returns the command that installs the CA files on h. If the files have changed, the
-// command marks the given systemd units as outdated, so that a later step restarts them. It also
-// marks the host's etcd member, if there is one, because etcd only reads its CAs when it starts.
+// replaceCAs returns the command that installs the CA files on a host. If that changes any file,
+// the command flags the given systemd units for a restart, which a later step carries out. It also
+// flags etcd if the host runs it, because etcd only reads its CAs at startup.
 func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	if pl.HasEtcd(h) {
 		units = append(units, "shearpin-etcd")
@@ -131,9 +137,11 @@ func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	return on(h, `replace "`+strings.Join(units, " ")+`"`, pl.caFiles(h))
 }
 
-// restartEtcd adds the steps that restart etcd on the given managers' hosts, one at a time. If
-// awaitOthers is true, the plan waits before each restart until all other etcd members are healthy,
-// and waits once more at the end. It never waits for members on the hosts in out.
+// restartEtcd adds steps that restart etcd on the managers' hosts, one host at a time.
+//
+// If awaitOthers is true, each restart is preceded by a wait until the other etcd members are
+// healthy, and a final wait follows the last restart. These waits ignore the members on skipped
+// hosts, which are passed as the out list.
 func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers bool) {
 	if pl.Managers == 1 {
 		return
@@ -150,9 +158,10 @@ func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers 
 	}
 }
 
-// updateCopies returns a command that distributes files within the operator's folder. The argument
-// source is a directory in the private folder. Each file in it overwrites the file of the same name
-// in those of [layout.Cluster.Folders] that have one.
+// updateCopies returns a command that refreshes the copies of shared files, such as CA
+// certificates, within the operator's folder. The new versions are in the given subdirectory of the
+// private folder. The command copies each one into the [layout.Cluster.Folders], but only where a
+// file of that name already exists.
 func (pl Planner) updateCopies(source string) Command {
 	words := []string{"update_copies", privatePath(pl.dir, source)}
 	for _, folder := range pl.Folders() {

@@ -69,28 +69,29 @@ func (pl Planner) ChangePlan() *Plan {
 	return p
 }
 
-// recordReplacement adds the step that tells the managers that machines are being replaced. While
-// that is on record, the managers give no machine permission to reboot.
+// recordReplacement adds a step that tells the managers that machines are being replaced. Until the
+// replacement ends, the managers deny any machine's request for permission to reboot.
 //
-// If the step fails, the plan prints a warning and continues, because a failure can be expected in
-// two cases. Releases before 1.2 keep no such record. And the cluster may be unable to store
-// anything until the machines have been replaced.
+// If the step fails, the plan only prints a warning, because failure is normal in two cases:
+//
+//   - The managers run a release before 1.2, which lacks this feature.
+//   - The managers can't write to their store until the machines have been replaced.
 func (p *Plan) recordReplacement() {
 	p.add("Keep other machines from getting permission to reboot", onManager("shearpin machines record-replacement 2> /dev/null ||",
 		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
 }
 
-// startsOver reports whether this command begins a new change with the same command line as the
-// last finished change. That is possible if the last change gave its new machines the names of the
-// retired ones.
+// startsOver reports whether the operator has repeated the command line of a finished change, and
+// this begins a new change. That happens after a replacement in which the new machines took the
+// names of the old ones: the same command now replaces the new machines.
 //
-// The operator may not intend to replace those machines again. If the earlier command was killed in
-// its last step, the operator may think that it is unfinished, and be repeating it in order to
-// continue.
+// This may be a mistake. If the first command was killed during its last step, the operator may
+// believe that it is unfinished, and only want to resume it.
 func (pl Planner) startsOver() bool { return pl.Request.Follows == pl.ChangeCommand() }
 
 func (pl Planner) checks(p *Plan, arriving []layout.Host) {
-	// The names and addresses in an earlier script may belong to other machines by now.
+	// Refuse to run a script that was generated for an earlier change, because its host names and
+	// addresses may refer to other machines by now.
 	p.require("Check that this is the latest change", locally("grep -q", pl.Change.ID, privatePath(pl.dir, layout.Description)),
 		"The machines have been changed since this script was written. Run the latest script.")
 	pl.claim(p, pl.Named(pl.Change.Joining), pl.Change.Leaving)
@@ -130,26 +131,30 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	for _, h := range pl.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
-	// Ask the manager whether it could retire the nodes, but only on the first attempt at this
-	// change. By a later attempt, the names of the retired nodes may already belong to the new
-	// nodes that replace them. Release 0.6 has no --check flag, so the check is skipped there.
+	// Do a dry run of retiring the nodes, so that the plan fails early if the manager would refuse.
+	// Skip the dry run in two cases:
+	//
+	//   - This is not the first attempt at the change, so the retired nodes' names may already belong
+	//     to their replacements.
+	//   - The machine runs release 0.6, which has no --check flag.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old,
 			onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
-	// [Planner.ForecastPlan] has already checked that the lost machines are gone. Check again,
-	// because that may have been long ago.
+	// A recovery requires that the lost machines stay down. [Planner.ForecastPlan] has checked that,
+	// but possibly long ago, so check again.
 	if pl.IsRecovering() {
 		pl.requireGone(p, Condition{Command: pl.untouchedCondition().Command})
 	}
 }
 
-// removeReplaced adds the steps that remove each retired host whose name or address is reused by a
-// new host. A repeated run skips these steps if the new host's files are already installed, because
-// the name or address would then refer to the new host, and the steps would remove that host
-// instead.
+// removeReplaced adds the steps that remove those retired hosts whose name or address is being
+// given to a new host.
+//
+// The steps are skipped if an earlier run has already set up the new host. By then the name or
+// address refers to the new host, so they would remove the wrong one.
 func (pl Planner) removeReplaced(p *Plan) {
 	var later Plan
 	for _, l := range pl.Change.Leaving {
@@ -179,15 +184,15 @@ func (pl Planner) removeReplaced(p *Plan) {
 	p.Steps = append(p.Steps, later.Steps...)
 }
 
-// stillThere returns the conditions under which a step can work on a retired host: its address
-// responds, and the machine there still has the retired host's agent key. The key shows that the
-// machine hasn't been set up as a new host with the same address.
+// stillThere returns the conditions for a step that runs on a retired host's machine: the machine
+// must be up, and must still have that host's agent key. The second condition protects a new host
+// that has since been set up at the same address.
 func stillThere(l layout.Leaving) []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.Host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
 
-// isThere returns the same conditions as [stillThere], in a quiet form. They don't tell the
-// operator that a machine was skipped, and they don't appear in the plan's list of steps.
+// isThere is a silent version of [stillThere]. Its conditions aren't shown in the plan's list of
+// steps, and print no message if they cause a step to be skipped.
 func isThere(l layout.Leaving) []Condition {
 	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.Host(), "has_key", l.Key)}}
 }
@@ -196,16 +201,18 @@ func (p *Plan) clearMachine(l layout.Leaving) {
 	p.add("Stop the services on "+l.Address+" and set its files aside", on(l.Host(), "clear_machine", l.Address), stillThere(l)...)
 }
 
-// retiredManagers returns the hosts that the unfinished change retires and that ran a manager.
-// Those are the hosts that may have systemd timers for backups. If the change has finished, the
-// result is empty.
+// retiredManagers returns the managers' hosts that the current change is retiring, or nothing if
+// that change has finished. Only managers' hosts can have a systemd timer for backups.
 func (pl Planner) retiredManagers() []layout.Leaving {
 	return slices.DeleteFunc(slices.Clone(pl.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !pl.IsUnfinished() })
 }
 
-// moveTimers moves the backup timers of retired hosts to the first manager. A retired machine that
-// is unreachable can't be asked whether it had a timer. It is assumed to have had one if the
-// cluster has backups and no other machine has a timer.
+// moveTimers adds steps that keep scheduled backups running when a manager's host is retired. They
+// move that host's systemd backup timer to the first manager's host.
+//
+// If the retired machine is unreachable, there is no way to see whether it had a timer. The plan
+// then enables the timer if the cluster has been backed up before, and no remaining machine has
+// one.
 func (pl Planner) moveTimers(p *Plan) {
 	first := pl.Hosts[0]
 	var asked []string
@@ -258,8 +265,9 @@ func (pl Planner) moveOnlyManager(p *Plan) {
 			parts = append(parts, stop.guardedShell()+";", take.guardedShell()+";")
 		}
 	}
-	// If the new host has no store, fail and refer the operator to the runbook. Wait for the new
-	// host's engine before failing: it may still be starting, and the runbook's commands need it.
+	// Start the manager on the new host. If no store has arrived there, fail and point the operator
+	// to the runbook. But first wait for that host's engine, which may still be starting, because the
+	// runbook's commands need it.
 	start := on(successor, hasStore, `|| { await_engine || true; fail "`+successor.Address,
 		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; }; start shearpin`)
 	p.add("Move the only manager and its store to "+successor.Name, locally(append(parts, start.shell())...))
@@ -269,9 +277,12 @@ func removeMembers(args ...string) Command {
 	return onManager("lock; ! uses_etcd || shearpin etcd remove", strings.Join(args, " "))
 }
 
-// changeEtcd adds the steps that change etcd's membership. It first removes the retired members
-// that are down, then adds the new members, and finally removes the retired members that are still
-// up. This order keeps as many members working as possible.
+// changeEtcd adds the steps that change etcd's membership. To keep as many members working as
+// possible, they run in this order:
+//
+//  1. Remove the retired members that are down.
+//  2. Add the new members.
+//  3. Remove the retired members that are still up.
 func (pl Planner) changeEtcd(p *Plan) {
 	if pl.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
 		inFile := Condition{on(pl.Hosts[0], "! uses_etcd"), "the store is still in a file"}

@@ -14,10 +14,12 @@ import (
 
 const compareFolder = "Check that the folder is up to date"
 
-// claim adds the step that locks the machines against other operators' commands, and checks that
-// the operator's folder is up to date. The check compares the folder's history of changes with each
-// machine's. It ignores the history of a joining host that hasn't been set up yet, since that host
-// isn't part of the cluster.
+// claim adds a step that locks the machines against other operators' commands, and checks that the
+// operator's folder is up to date.
+//
+// The folder is up to date if its history of changes includes what each machine has recorded. The
+// check ignores joining hosts that haven't been set up yet, because they aren't part of the
+// cluster.
 func (pl Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
 	p.require("Lock the machines, and check that the folder is up to date",
 		pl.compare("new_run;", joining, leaving), "No machine has been changed.")
@@ -52,10 +54,12 @@ func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.
 		pl.compareUnrecorded(joining, known))
 }
 
-// compareUnrecorded returns shell code that checks whether the operator's folder is up to date, for
-// the case that the machines have no history of changes to compare it with. Instead, the code
-// compares the folder with the CAs, managers and nodes that the managers' machines know, and with
-// the secrets on all machines.
+// compareUnrecorded returns shell code for a fallback check that the operator's folder is up to
+// date. The usual check compares histories of changes, so it doesn't work if the machines have
+// recorded none. The fallback compares the folder's contents instead:
+//
+//   - the CAs and the lists of managers and nodes, against the managers' machines;
+//   - the engines' password and the agents' keys, against all machines.
 func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	managers, cas := pl.ManagerHosts(), "ca.pem etcd-ca.pem"
 	if pl.IsUnfinished() {
@@ -93,12 +97,12 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	return text.String()
 }
 
-// begin adds the step that records the start of the change in the history. The steps before it only
-// make checks, and the steps after it change machines.
+// begin adds the step that writes "began" to the history of changes, and sends the history to the
+// machines. Earlier steps of the plan must only check things, and later steps may change machines.
 //
-// The history is also sent to the machines that are being retired. Another operator's outdated copy
-// of the folder may list only those machines, and then only their history can reveal that the copy
-// is outdated.
+// Machines that are being retired get the history too. Another operator may have an outdated folder
+// that lists only those machines, and only they could then tell that operator that the folder is
+// outdated.
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {
@@ -109,15 +113,16 @@ func (pl Planner) begin(p *Plan) {
 	p.add("Record that the change has begun", locally(words...))
 }
 
-// conclude adds the plan's last step, which records in the history that the change has finished.
-// The optional argument first is shell code to run at the start of that step, to mark the change as
+// conclude adds the plan's last step, which writes "finished" to the history of changes. Any extra
+// arguments are shell code that the step runs first. Callers use that to mark the change as
 // finished in the operator's folder.
 func (pl Planner) conclude(p *Plan, first ...string) {
 	p.add("Record that the change is finished",
 		locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts))...))
 }
 
-// Remind adds notes for earlier work that is unfinished, and that the plan won't finish.
+// Remind looks in the operator's folder for earlier operations that were left unfinished. For each
+// one that this plan won't finish, it adds a warning to the plan's notes.
 func (p *Plan) Remind(dir string) {
 	text, _ := os.ReadFile(filepath.Join(dir, layout.Private, layout.History)) // the plan reports a history that it can't read
 	lines := layout.ParseHistory(text)

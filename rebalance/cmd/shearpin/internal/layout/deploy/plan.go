@@ -38,8 +38,9 @@ type Plan struct {
 	// Operator is set by the caller that runs or prints the plan.
 	Operator Operator
 
-	// command is the command line that repeats the plan, as recorded in the history. resumes means
-	// that the plan includes the work of an unfinished earlier plan.
+	// The command field is the command line that runs this plan again, and is what the history of
+	// changes records. The resumes field is true if the plan also finishes the work of an earlier,
+	// unfinished plan.
 	command string
 	resumes bool
 }
@@ -51,7 +52,8 @@ type Operator struct {
 	User string
 	// Program is the path of this program.
 	Program string
-	// Down lists the addresses that are treated as down without being probed.
+	// Down lists the addresses of machines that the operator has declared down with --assume-down.
+	// The plan doesn't check whether they respond.
 	Down []string
 }
 
@@ -87,17 +89,18 @@ type Command struct {
 	// functions in this package's directory machine/. On the operator's machine, it may call those
 	// in operator/.
 	On, Run string
-	// Files is the path of a folder on the operator's machine, quoted for the shell. If it is set,
-	// the folder is copied to a temporary directory on the target machine, whose path the command
-	// finds in the shell variable $files.
+	// Files, if set, is a folder on the operator's machine to send along with the command. The path
+	// must be quoted for the shell. The target machine gets a temporary copy of the folder, and the
+	// command finds it at $files.
 	Files string
-	// Heir is the name of a joining host whose folder is copied to the target machine, as with
-	// Files. The configurations in the copy are first merged with the settings of a running
-	// machine, which [Planner.chooseDonor] has picked.
+	// Heir is an alternative to Files for a host that is joining the cluster, and holds that host's
+	// name. The host's folder is sent along with the command, but its configuration files are first
+	// merged with those of a running machine. [Planner.chooseDonor] picks that machine.
 	Heir string
-	// Input lists commands whose output is piped into this command. Their own failures go unnoticed
-	// in the pipeline, so this command must fail if its input is incomplete. Input can't be used in
-	// a condition, with [anyManager], or together with Files.
+	// Input lists commands whose output is piped into this command. The pipeline ignores their exit
+	// statuses, so this command must itself detect incomplete input, and fail.
+	//
+	// Input can't be combined with Files or [anyManager], or be used in a [Condition].
 	Input []Command
 }
 

@@ -23,8 +23,8 @@ type Rolling struct {
 	Force bool
 	// StoreTooNew means that no manager leads, because the installed release can't read the store.
 	StoreTooNew bool
-	// Command is a shell command, given by the operator, to run on each machine while its engine is
-	// stopped. It may be empty.
+	// Command is an optional shell command from the operator. It runs on each machine while that
+	// machine's engine is stopped.
 	Command string
 	// Reboot means that the whole machine is restarted, not just its engine. InPlace means that the
 	// node stays in the vbucket maps during its restart, instead of being failed over gracefully
@@ -33,23 +33,27 @@ type Rolling struct {
 	// Abandon cancels unfinished work instead of continuing it: see [Planner.AbandonPlan].
 	Abandon bool
 
-	// Program is the path of this program. The plan uses it to talk to the managers, because the
-	// machines may have an earlier release.
+	// Program is the path of the shearpin executable on the operator's machine. The plan runs it to
+	// talk to the managers, because the executables on the cluster's machines may be from an earlier
+	// release.
 	Program string
-	// Timeout limits each wait for the cluster or a machine. AddBackTimeout is how long to wait for
-	// a restarted engine that makes no progress.
+	// Timeout limits each wait for the cluster or a machine. AddBackTimeout limits the wait for a
+	// restarted engine before its node is added back. That wait is extended for as long as the engine
+	// makes progress in loading its data.
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Ailing are the hosts with problems that the work may cure. They go first, because the work on
-	// other hosts would wait for those problems to go away.
+	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles these
+	// hosts first, because it would wait for their problems to go away before touching any other
+	// host.
 	Ailing []string
 	// Marks are the names of the marker files in the [layout.Progress] folder, as fetched by
 	// [Planner.ProgressPlan].
 	Marks []string
 }
 
-// repeatCommand returns the command that repeats the work.
+// repeatCommand returns the command line with which the operator can run this restart or upgrade
+// again.
 func (r *Rolling) repeatCommand() string {
 	if r.Force {
 		return layout.CommandLine("upgrade --force", shellPath(r.Package))
@@ -64,7 +68,7 @@ func (r *Rolling) repeatCommand() string {
 	return layout.CommandLine("restart", append(flags, r.switches()...)...)
 }
 
-// switches returns the flags of a restart that have no value.
+// switches returns the boolean flags of "shearpin machines restart" that correspond to r.
 func (r *Rolling) switches() (flags []string) {
 	if r.Reboot {
 		flags = append(flags, "--reboot")
@@ -83,9 +87,9 @@ func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// owns reports whether the marker file with the given name was written by this restart or upgrade,
-// perhaps in an earlier run. It goes by the hash that [Rolling.mark] puts in the name, rather than
-// by the command line, because different command lines can request the same work.
+// owns reports whether a progress marker file belongs to this restart or upgrade, including any
+// earlier run of it. It checks the hash that [Rolling.mark] appends to the file's name. Comparing
+// command lines wouldn't work, because different command lines can request the same work.
 func (r *Rolling) owns(mark string) bool { return strings.HasSuffix(mark, r.mark("")) }
 
 // unfinishedCommand returns the command line that continues an unfinished rolling restart or
@@ -95,25 +99,31 @@ func unfinishedCommand(dir string) string {
 	return string(command)
 }
 
-// mayReplaceWork reports whether r may start although a different rolling restart or upgrade is
-// unfinished, and so leave that earlier work half done. This is allowed if r has a command or a
-// package, or abandons the work: an operator must be able to correct a mistyped command, roll back
-// an upgrade, or give up. It is not allowed for a plain restart, which has no command.
+// mayReplaceWork reports whether r may supersede a different rolling restart or upgrade that is
+// still unfinished, leaving it half done. This is allowed in three cases:
+//
+//   - r has a Command, so that the operator can correct a mistyped command.
+//   - r has a Package, so that the operator can roll back an upgrade.
+//   - r has Abandon set, so that the operator can give up.
 func (r *Rolling) mayReplaceWork() bool { return r.Command != "" || r.Package != "" || r.Abandon }
 
-// protectOtherWork makes the plan p fail if r is a plain restart, and running it would leave a
-// different restart or upgrade half done: see [Rolling.mayReplaceWork]. It appends the check to the
-// last step of p, which must be the step that fetches the progress markers from the machines.
+// protectOtherWork makes the plan fail if a different rolling restart or upgrade is unfinished,
+// unless [Rolling.mayReplaceWork] allows superseding it.
+//
+// The check reads the progress markers, and is appended to the plan's last step. So that step must
+// be the one that fetches the markers from the machines.
 func (r *Rolling) protectOtherWork(p *Plan) {
 	if !r.mayReplaceWork() {
 		p.Steps[len(p.Steps)-1].Run += "; refuse_to_drop_work " + advice.Word(r.repeatCommand())
 	}
 }
 
-// begunMarker returns the name of the marker file that records that the restart of h has begun, so
-// that its node may currently be failed over. Unlike the names from [Rolling.mark], this name
-// doesn't depend on the package or command. So if the operator corrects a mistyped command, the new
-// run still knows which host was interrupted.
+// begunMarker returns the name of the marker file that exists while a host is being restarted,
+// which is when its node may be failed over.
+//
+// Other markers have a hash of the package and the operator's command in their names: see
+// [Rolling.mark]. This one doesn't, so that a run with a corrected command can still tell which
+// host was interrupted.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
 // remaining splits hosts into those that still need the restart or upgrade, and those that are
@@ -156,8 +166,9 @@ type roller struct {
 	dir string
 }
 
-// RollingPlan does the work on each machine that still needs it. The work on a machine only begins
-// when the cluster has settled.
+// RollingPlan returns the plan for a rolling restart or upgrade. The plan handles one machine at a
+// time, and skips those that an earlier run has finished. Before each machine, it waits until the
+// cluster is healthy and balanced.
 func (pl Planner) RollingPlan(work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: pl.dir}
 	pl.claim(&r.Plan, nil, nil)
@@ -194,12 +205,13 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 		}
 	}
 	end := pl.clearMarks() + "; echo All machines are done."
-	// A forced upgrade may have installed a release that can't read the store, in which case no
-	// manager leads. So skip the steps that need a leader: the final wait, and clearing the
-	// manager's record of the restart.
+	// The final wait needs a leading manager, and so does telling the manager that the rolling
+	// restart is over. Skip both after a forced upgrade, because the new release may be unable to
+	// read the store, and then no manager can lead.
 	if !r.Force {
-		// In this last wait, ignore problems that keep new clients from working. If the restart or
-		// upgrade hasn't cured such a problem, the plan could otherwise never finish.
+		// The status may report problems that keep newly started clients from using the cluster. Don't
+		// wait for those to go away. If the restart or upgrade hasn't cured them, the plan would never
+		// finish.
 		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
 	}
@@ -207,10 +219,12 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	return &r.Plan
 }
 
-// ProgressPlan returns a plan that finds out how far a rolling restart or upgrade has got. The plan
-// checks that the operator's folder is up to date, and copies the machines' progress markers into
-// the folder. It fails if the requested work is a plain restart that would leave a different
-// restart or upgrade half done.
+// ProgressPlan returns a plan that finds out how far an earlier rolling restart or upgrade has got.
+// The plan checks that the operator's folder is up to date, and copies the progress markers from
+// the machines into the folder.
+//
+// The plan fails if it finds a different restart or upgrade unfinished, and the requested work may
+// not supersede it. That applies to a restart without a Command.
 func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	p := pl.CheckPlan()
 	p.Steps[0].Run += "; " + pl.fetchMarks().Run
@@ -218,10 +232,11 @@ func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	return p
 }
 
-// AbandonPlan returns a plan that gives up an unfinished rolling restart or upgrade. If a node's
-// restart was interrupted, the plan starts its engine, adds the node back and rebalances. It then
-// deletes the record of the progress. It undoes nothing on machines that were already restarted or
-// upgraded.
+// AbandonPlan returns a plan that cancels an unfinished rolling restart or upgrade, by deleting its
+// progress markers. Machines that were already restarted or upgraded stay as they are.
+//
+// If a node was in the middle of its restart, the plan first returns it to service: it starts the
+// engine, adds the node back, and rebalances.
 func (pl Planner) AbandonPlan(work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: pl.dir}
 	pl.claim(&r.Plan, nil, nil)
@@ -244,10 +259,12 @@ func (pl Planner) clearMarks() string {
 	return "clear_marks " + strings.Join(layout.Texts(pl.Hosts, func(h layout.Host) string { return h.Address }), " ")
 }
 
-// checkOrder adds a step that stops the plan if another run has changed the progress markers since
-// the lists todo and done were computed. The plan might otherwise skip a machine that isn't done.
-// Or it might wait for a node that the other run has left failed over, and that only a later step
-// would add back.
+// checkOrder adds a step that stops the plan if another run has made progress on the machines since
+// this plan was built.
+//
+// The plan's order of hosts, and its list of finished hosts, would then be out of date. It might
+// skip a machine that isn't done. Or it might hang, waiting for a node that the other run has left
+// failed over, and that this plan only adds back in a later step.
 func (r *roller) checkOrder(todo, done []layout.Host) {
 	isDone := func(h layout.Host) string { return "test -e " + r.path(r.mark(h.Name+".done")) }
 	tests := layout.Texts(done, isDone)
@@ -266,10 +283,10 @@ func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
-		// A cluster normally only counts as settled if new clients can connect to every node. If
-		// some nodes had problems before the upgrade began, leave that condition out. An upgrade
-		// restarts no engine, so it can't make things worse for clients, and the condition could
-		// block an upgrade that is meant to roll back a faulty release.
+		// The wait normally also lasts until no problem keeps newly started clients from using the
+		// cluster. Drop that requirement if nodes already had problems before the upgrade, because the
+		// upgrade may be a rollback of the faulty release that causes them. This is safe for clients,
+		// since an upgrade restarts no engine.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}
@@ -289,9 +306,9 @@ func (r *roller) restart(h layout.Host) {
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart(h)
 	r.settle("--turn "+h.Name, before, r.lacks(begunMarker(h)))
-	// A run that resumes this host's restart skips the wait above, because the node may be failed
-	// over, and the cluster would then never settle. So the next step, which a resumed run doesn't
-	// skip, checks the cluster again.
+	// The wait above is skipped when we resume an interrupted restart of this host. Its node may be
+	// failed over by then, so the wait would never end. The next step runs in that case too, so it
+	// makes its own check of the cluster's health.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers --turn "+h.Name)+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
@@ -311,8 +328,8 @@ func (r *roller) restart(h layout.Host) {
 	} else {
 		r.add(h.Name+": restart the engine", locally(r.set(h, restarted), "'skip_handover; systemctl restart shearpin-engine'"), before)
 	}
-	// Add the node back even after a restart in place. The plan hasn't failed the node over then,
-	// but the manager may have done so automatically while the engine was down.
+	// Always add the node back. With InPlace, the plan itself hasn't failed the node over, but
+	// automatic failover may have done so while the engine was down.
 	r.add(h.Name+": add it back", locally(r.addBack(h)), after)
 	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begunMarker(h))+";", r.set(h, done)), after)
 }
@@ -331,13 +348,13 @@ func (r *roller) recordRestart(h layout.Host) string {
 	return r.shearpin(strings.Join(append(words, r.switches()...), " "))
 }
 
-// recordEnd returns the command that tells the manager that no rolling restart is in progress any
-// more. An upgrade runs it too, because the upgrade may have superseded an unfinished restart.
+// recordEnd returns the command that tells the manager that the rolling restart is over. Upgrades
+// run it too, because an upgrade may have superseded an unfinished restart.
 //
-// The command must run before the plan deletes the marker files that say which machines are done.
-// In the opposite order, an interruption could leave the manager reporting an unfinished restart
-// when the markers are already gone. Repeating the restart in order to finish it would then restart
-// all machines again.
+// Run it before deleting the marker files that say which machines are done. Otherwise an
+// interruption between the two steps would leave the manager reporting an unfinished restart, with
+// no markers left. The operator would repeat the restart to finish it, and that would restart every
+// machine again.
 func (r *roller) recordEnd() string { return r.shearpin("machines record-restart") }
 
 func (r *roller) addBack(h layout.Host) string {
@@ -349,8 +366,9 @@ func (r *roller) rebalanceWhenUp() string {
 	return r.wait("--idle --up") + "; confirm_lock; " + r.shearpin("rebalance")
 }
 
-// settle adds a step that waits until the cluster has settled. The argument excuse holds additional
-// flags for "shearpin wait", such as --ignore-clients, that say which problems not to wait for.
+// settle adds a step that runs "shearpin wait --settled", which waits until the cluster is healthy
+// and balanced enough to spare a machine. The excuse parameter holds extra flags for that command
+// that make it tolerate certain problems, such as --ignore-clients.
 func (r *roller) settle(excuse string, conditions ...Condition) {
 	flags := "--settled"
 	if r.Package != "" {
@@ -374,9 +392,9 @@ func (r *roller) set(h layout.Host, mark string) string {
 	return "mark " + h.Name + " " + h.Address + " " + mark
 }
 
-// forget returns the command that deletes the markers which say that h has been restarted or is
-// done, whichever restart or upgrade wrote them. The work that is about to begin on h may undo the
-// earlier work, as a rollback does, and those markers would then be wrong.
+// forget returns the command that deletes a host's "restarted" and "done" markers, including those
+// of other restarts and upgrades. It runs when new work begins on the host. That work may undo what
+// the markers record, for example by rolling back an upgrade.
 func (r *roller) forget(h layout.Host) string {
 	return "rm -f " + r.path(h.Name+".done.*") + " " + r.path(h.Name+".restarted.*")
 }

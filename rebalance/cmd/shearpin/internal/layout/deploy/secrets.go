@@ -19,8 +19,9 @@ func (pl Planner) SecretsPlan() *Plan {
 	for _, h := range pl.Hosts {
 		p.check("Check the configuration of "+h.Name, on(h, "require_node; check_password"))
 	}
-	// Pick a machine whose token the leader accepts. If an earlier run was interrupted, some
-	// machines have the new token and others still have the old one.
+	// Later steps send commands to the leader from one of the managers' machines, so pick one whose
+	// token works. After an interrupted run, some machines may have the new token and others the old
+	// one.
 	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", pl.ManagerHosts())
 	pl.requireNodes(p)
 	p.awaitAgents()

@@ -10,8 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// The commands and steps that several plans share. The words of a command are not quoted:
-// [layout.ParseHost] only admits harmless names and addresses.
+// This file contains the commands and steps that several plans share.
+//
+// Host names and addresses are put into shell commands without quoting. That is safe because
+// [layout.ParseHost] rejects any that contain special characters.
 
 func locally(words ...string) Command { return on(layout.Host{}, words...) }
 
@@ -21,13 +23,16 @@ func on(h layout.Host, words ...string) Command {
 	return Command{On: h.Address, Run: strings.TrimSpace(strings.Join(words, " "))}
 }
 
-// withFiles is like [on], with a copy of the host's folder.
+// withFiles returns a command that runs on a host, and has a copy of that host's subfolder of the
+// operator's folder at $files.
 func withFiles(dir string, h layout.Host, words ...string) Command {
 	return on(h, words...).with(hostFolder(h, dir))
 }
 
-// withInherited is like [withFiles], but for a host that joins a running cluster. The
-// configurations in the copied folder are first merged with the settings of a running machine.
+// withInherited returns a command for a host that is joining a running cluster. As with
+// [withFiles], the command gets the host's files at $files. But the configuration files among them
+// are first merged with those of a running machine, so that the host inherits the cluster's current
+// settings.
 func withInherited(h layout.Host, words ...string) Command {
 	command := on(h, words...)
 	command.Heir = h.Name
@@ -70,14 +75,15 @@ func (p *Plan) require(name string, command Command, failure string, conditions 
 	p.Steps = append(p.Steps, Step{Name: name, Command: command, Failure: failure, If: conditions})
 }
 
-// check adds a step that inspects a machine, and comes before all changes.
+// check adds a step that verifies that a machine is ready. Its failure message says that no machine
+// has been changed, so it must come before any step that makes changes.
 func (p *Plan) check(name string, command Command, conditions ...Condition) {
 	p.require(name, command,
 		strings.Replace(command.On, anyManager, "The cluster", 1)+" is not ready. No machine has been changed.", conditions...)
 }
 
-// requireUp stops the plan if one of the hosts is down. The reason says why skipping it
-// would be unsafe.
+// requireUp adds steps that stop the plan if any of the hosts is down. The error message includes
+// the given reason why the plan can't just skip such a host.
 func (p *Plan) requireUp(reason string, hosts ...layout.Host) {
 	for _, h := range hosts {
 		p.require("Check that "+h.Name+" is up", locally("is_up", h.Address),
@@ -92,8 +98,9 @@ func (p *Plan) chooseManager(test string, managers []layout.Host) {
 	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
 
-// chooseDonor picks the machine whose settings the arriving hosts inherit. It prefers a manager
-// that stays, then one that leaves, and then any node.
+// chooseDonor adds a step that picks a running machine from which new nodes and new managers copy
+// their settings. In order of preference, that is the machine of a manager that stays, of a manager
+// that is being retired, or of any other node.
 func (pl Planner) chooseDonor(p *Plan, arriving []layout.Host) {
 	if len(arriving) == 0 {
 		return
@@ -133,8 +140,9 @@ func (pl Planner) join(p *Plan, hosts []layout.Host) {
 	}
 }
 
-// awaitAgents waits until the manager is idle and the nodes are up. It doesn't wait for the cluster
-// to be healthy, because rebuilding replicas may depend on the steps that follow.
+// awaitAgents is a shell command that waits until the manager is idle, and the nodes and their
+// agents are up. It doesn't wait for missing replicas, because those may only be rebuilt after
+// later steps of the plan.
 const awaitAgents = "shearpin wait --idle --up > /dev/null"
 
 func (p *Plan) rebalance() { p.add("Rebalance", onManager(awaitAgents+"; shearpin rebalance")) }
@@ -146,9 +154,9 @@ func (pl Planner) listNodes(p *Plan, nodes []string) {
 	}
 }
 
-// StartPlan returns the plan that sets up and starts the hosts in added. Those hosts either form a
-// new cluster, or join an existing one as nodes without a manager. The plan also installs new
-// certificates on the hosts in renewed.
+// StartPlan returns a plan that sets up and starts the first list of hosts, and installs renewed
+// certificates on the second. The new hosts either form a new cluster, or join an existing one as
+// plain nodes, without managers.
 func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 	p := &Plan{command: layout.CommandLine("add", layout.Arguments(added)...)}
 	if len(added) == 0 {
@@ -174,9 +182,10 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	// When hosts join an existing cluster, make sure that the machine of an existing manager
-	// responds. The earlier check that the folder is up to date passes as soon as any machine
-	// responds, but a new, unused machine knows nothing that it could compare the folder with.
+	// If hosts are joining an existing cluster, require that the machine of one of its managers
+	// responds. Otherwise the earlier check that the operator's folder is up to date could be
+	// meaningless. That check passes if any machine responds, even a new one that knows nothing about
+	// the cluster.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

@@ -6,8 +6,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// checkRelease stops the plan if the package's release can't read the store, as can happen in a
-// downgrade. No manager could lead with that release.
+// checkRelease adds a step that stops the plan if the release that is about to be installed can't
+// read the cluster's store, as can happen in a downgrade. After such an installation, no manager
+// could become leader.
 func (r *roller) checkRelease(manager layout.Host) {
 	if r.Force {
 		r.Notes = append(r.Notes, "warning: if this release can't read the store, no manager will lead, and this command won't notice.")

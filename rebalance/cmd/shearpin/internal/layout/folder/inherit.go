@@ -63,8 +63,9 @@ func Inherit(c *layout.Cluster, dir, name string, archive []byte) (*Heir, error)
 	return h, nil
 }
 
-// Pack returns all of the heir's files as an archive. The archive that was passed to [Inherit] must
-// contain the files listed in h.Files.
+// Pack returns the joining host's files as an archive, including those that it copies from the
+// running machine (h.Files). It fails if one of those was missing from the archive that was passed
+// to [Inherit].
 func (h *Heir) Pack() ([]byte, error) {
 	for source, target := range h.Files {
 		e, found := h.donor[path.Clean(source)]

@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// Trust prepares the first step of replacing the CAs. It also rebuilds a lost private folder.
+// Trust prepares the operator's folder for the first step of a CA replacement, in which the
+// machines come to trust the new CAs. If the private subfolder has been lost, Trust rebuilds it.
 func Trust(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	if err := restoreSecrets(c, dir); err != nil {
@@ -29,11 +30,11 @@ func Trust(c *layout.Cluster, dir string) error {
 	return errors.Join(WriteAccess(dir), c.Store(privateDir))
 }
 
-// Switch prepares the folder for the second step of a CA replacement. It replaces the old CAs,
-// including their keys, with the new ones, and issues new keys and certificates for all hosts.
+// Switch prepares the operator's folder for the second step of a CA replacement. It replaces the
+// old CAs and their keys with the new ones, and issues new keys and certificates for all hosts.
 //
-// The argument out lists the hosts that the step is going to skip. Switch returns the
-// [layout.AgentKey] of each of them, so that the plan can record which hosts haven't switched.
+// The caller passes the hosts that this step will skip. Switch returns their [layout.AgentKey]
+// values, which the plan uses to record that these hosts haven't switched.
 func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string, err error) {
 	if layout.AwaitsSwitch(dir) {
 		if err := authority.Install(c, dir); err != nil {
@@ -54,8 +55,11 @@ func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string,
 	return outKeys, nil
 }
 
-// rekey replaces the engines' password and etcd's CA in the folder, once for each recovery. It
-// deletes the files that depend on them, and [Write] then recreates those files.
+// rekey generates a new engine password and a new CA for etcd in the operator's folder, so that a
+// [layout.Recovery] locks out the lost machines. It only does so once per recovery.
+//
+// It deletes the hosts' copies of the old password and their etcd keys and certificates. [Write]
+// then recreates them.
 func rekey(c *layout.Cluster, dir string) error {
 	if c.Change == nil || c.Change.Recovery == nil || c.Change.Recovery.Rekeyed {
 		return nil

@@ -25,14 +25,14 @@ type tree map[string]entry
 
 type entry struct {
 	mode fs.FileMode
-	// modified is the file's modification time. It is only preserved for the sake of operators who
-	// use release 0.7, whose commands compare the modification times of files.
+	// modified is the file's modification time. We preserve it only because another operator may use
+	// release 0.7, whose commands compare modification times.
 	modified time.Time
 	content  []byte
 }
 
-// largestFile is the size limit for files in a tree, which excludes backups and similar
-// large files.
+// largestFile is the size, in bytes, above which a file is left out of a [tree]. This keeps backups
+// and similar files out of copies of the operator's folder.
 const largestFile = 1 << 20
 
 // readTree reads the hosts' folders, and the private, access and Prometheus folders. It skips
@@ -72,9 +72,9 @@ func readTree(dir string) (tree, error) {
 	return t, nil
 }
 
-// isScratch reports whether a path in the cluster's folder holds local working files, such as undo
-// snapshots, progress markers or store backups. Those files don't describe the cluster, so a [tree]
-// leaves them out.
+// isScratch reports whether a path in the operator's folder is a working file or directory, such as
+// an undo snapshot, a progress marker or a store backup. Those aren't part of the cluster's
+// description, so they are left out when the folder is read into a [tree].
 func isScratch(name string) bool {
 	name, inside := strings.CutPrefix(name, layout.Private+"/")
 	first, _, _ := strings.Cut(name, ".")
@@ -131,10 +131,11 @@ func readArchive(packed []byte) (tree, error) {
 	}
 }
 
-// replace makes the files in dir match t. The argument old must be the current contents of dir.
+// replace makes the files in a folder match t. It must be given the folder's current contents.
 //
-// It writes the history file last, because that file determines whether the folder counts as up to
-// date. If replace is interrupted, the half-updated folder therefore still counts as outdated.
+// It writes the history of changes last, because that file decides whether the folder is considered
+// up to date. So if replace is interrupted, the half-updated folder is still recognised as
+// outdated.
 func (t tree) replace(dir string, old tree) error {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
 	const last = layout.Private + "/" + layout.History

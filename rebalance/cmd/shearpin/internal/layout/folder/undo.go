@@ -13,24 +13,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// undo is the directory, inside the private folder, that holds snapshots of the cluster's folder as
-// tar archives. A command takes a snapshot before it edits the folder for a plan, so that the edits
-// can be undone. The plan deletes the snapshots just before it changes the first machine, which
-// makes the edits final. Snapshots were added in 0.7.
+// undo is the subdirectory of the private folder that holds snapshots of the operator's folder, as
+// tar archives. It was added in 0.7.
+//
+// A command edits the folder first, and then runs a plan that changes the machines. It takes a
+// snapshot beforehand, so that the edits can be undone if the plan never gets that far. Just before
+// the plan changes the first machine, it deletes the snapshots, which makes the edits final.
 const undo = "undo"
 
 // Snapshot names a copy of the cluster's folder in the undo directory.
 type Snapshot string
 
 const (
-	// BeforeCommand is the folder as it was before the current command. If this snapshot still
-	// exists when the command ends, no machine has been changed, and the command restores the
-	// snapshot. If the command is killed, the next command restores it.
+	// BeforeCommand is the snapshot that a command takes before it edits the folder. It is deleted
+	// when the command begins to change machines. So if it still exists when the command ends, the
+	// command restores it, to undo the edits. If the command is killed, the next command does that.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is the folder as it was before a command that printed its script instead of
-	// running it. The snapshot exists until a script begins to change machines. If several scripts
-	// are printed in that time, it dates from before the first of them. It is only restored if the
-	// operator runs "shearpin machines cancel".
+	// BeforeScripts is the snapshot that "shearpin machines cancel" restores; nothing else does. It
+	// is kept when a command prints its script instead of running it, and shows the folder as it was
+	// before that command. Printing more scripts doesn't replace it. It is deleted when one of the
+	// scripts begins to change machines.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
@@ -42,7 +44,8 @@ func (s Snapshot) Exists(dir string) bool {
 	return err == nil
 }
 
-// TakeSnapshot saves [BeforeCommand], unless the folder is new.
+// TakeSnapshot saves the current contents of the operator's folder as the [BeforeCommand] snapshot.
+// It does nothing if the folder has no cluster yet.
 func TakeSnapshot(dir string) error {
 	t, err := readTree(dir)
 	if err != nil || len(t) == 0 {
@@ -56,10 +59,12 @@ func TakeSnapshot(dir string) error {
 		layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
 }
 
-// KeepForScript keeps the current command's edits to the folder from being undone when the command
-// ends. A command calls it when it prints a script, because the script will need the edited folder.
-// The snapshot [BeforeCommand] becomes [BeforeScripts], or is deleted if that snapshot already
-// exists.
+// KeepForScript must be called by a command that prints its script instead of running it. A command
+// that changes no machine normally undoes its edits to the folder when it ends, but the printed
+// script needs those edits.
+//
+// KeepForScript prevents the undo by renaming the [BeforeCommand] snapshot to [BeforeScripts]. If
+// BeforeScripts already exists, it deletes BeforeCommand instead.
 func KeepForScript(dir string) error {
 	switch {
 	case !BeforeCommand.Exists(dir):
@@ -98,15 +103,15 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory prepares the snapshot t for being restored, by copying into it any history lines that
-// the current folder, the argument now, has gained since.
+// keepHistory adjusts the snapshot t, so that restoring it doesn't remove lines from the folder's
+// history of changes. It must be given the folder's current contents.
 //
-// The folder has such a line if a plan stopped while it was recording its start. Some machines may
-// already have received the line, and a folder without it would count as outdated.
+// The current history is longer than the snapshot's if a plan stopped just after adding its "began"
+// line. Some machines may have received that line, and they would reject a folder without it as
+// outdated. So keepHistory copies the current history into the snapshot.
 //
-// The last line of a history determines whether a change is unfinished, and the stopped plan must
-// not count as an unfinished change. So keepHistory then appends the snapshot's original last line
-// again.
+// But a history that ends with a "began" line signals an unfinished change, and this change is
+// being undone. So keepHistory also repeats the snapshot's own last line at the end.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {

@@ -19,12 +19,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Each machine keeps a copy of the operator's folder, next to its history of changes. An operator
-// whose own folder is outdated can update it from that copy.
+// Each machine stores an encrypted copy of the operator's folder, along with the history of
+// changes. An operator whose own folder is outdated can update it from that copy.
 //
-// The copy is encrypted with a key that is derived from the CA's private key and the engines'
-// password. The machine can't decrypt the copy, because it doesn't have the CA's key. Nor can an
-// operator whose folder dates from before the CA or the password was replaced.
+// The encryption key is derived from the CA's private key and the engines' password. So the
+// machines themselves can't decrypt the copy, as they don't have the CA's key. Neither can an
+// operator who only has an old CA key or an old password.
 
 // outdated is the directory, inside the private folder, in which [Update] saves the old versions of
 // the files that it replaces. They may contain the operator's edits, or the only copy of a
@@ -100,13 +100,15 @@ func readRecords(c *layout.Cluster, fetched string) (records []record, err error
 	return records, nil
 }
 
-// Update brings the operator's folder dir up to date. The directory fetched contains what was
-// fetched from each machine: its history of changes, and its encrypted copy of the folder. Update
-// uses the copy from the machine with the newest history. If the histories have diverged, the
-// argument from must name the machine to use.
+// Update brings an outdated operator's folder up to date, using the encrypted copies of the folder
+// that the machines store. The caller must already have downloaded each machine's copy and history
+// of changes into the fetched directory.
 //
-// Update returns a description of the last change in that history, or "" if the folder was already
-// up to date.
+// Update uses the copy from the machine with the newest history. If the machines' histories have
+// diverged, the from parameter must name the machine to use.
+//
+// It returns a description of the last change in that machine's history, or "" if the folder was
+// already up to date.
 func Update(c *layout.Cluster, dir, fetched, from string) (change string, err error) {
 	records, err := readRecords(c, fetched)
 	if err != nil {
@@ -134,10 +136,10 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// If the histories have diverged, other machines know of changes that the chosen machine
-	// doesn't. Those changes are discarded, but their lines are added to the history, or the folder
-	// would still count as outdated. Put them at the start, because the last line determines
-	// whether a change is unfinished.
+	// If the histories have diverged, other machines have recorded changes that the chosen machine
+	// hasn't. We discard those changes, but keep their history lines, because those machines would
+	// otherwise still reject the folder as outdated. The extra lines go at the start: the last line
+	// says whether a change is unfinished, so it must stay the same.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)
@@ -171,9 +173,9 @@ func (r record) open(with tree) (tree, error) {
 // replaces in the folder dir.
 func Outdated(dir string) string { return filepath.Join(dir, layout.Private, outdated) }
 
-// keepEdits saves each file of the tree old that differs in the tree fresh, or is missing from it.
-// It writes them to the [Outdated] directory, so that an update doesn't destroy the operator's
-// edits.
+// keepEdits backs up the files that an update of the folder is about to overwrite or delete, since
+// they may contain the operator's edits. It compares the folder's old and new contents, and saves
+// the old files in the [Outdated] directory.
 func keepEdits(dir string, old, fresh tree) error {
 	for name, e := range old {
 		if e.mode.IsDir() || bytes.Equal(e.content, fresh[name].content) {

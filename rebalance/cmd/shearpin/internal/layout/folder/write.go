@@ -24,10 +24,12 @@ import (
 // clearRetired deletes the keys of retired hosts and moves their folders away, so that a new host
 // with the same name gets new keys.
 //
-// For each host, it writes cluster.json twice. The write before the deletion records that the host
-// is retired; otherwise an interruption could leave cluster.json listing a host that has no keys.
-// The write afterwards records that the keys are gone; otherwise a later call would delete the keys
-// of the new host with that name.
+// To survive interruptions, it saves cluster.json both before and after clearing each host:
+//
+//   - The first save records that the host is retired. Without it, cluster.json could end up
+//     listing an active host that has no keys.
+//   - The second save records that the keys are gone. Without it, a later call could delete the
+//     keys of a new host with the same name.
 func clearRetired(c *layout.Cluster, dir string) error {
 	if c.Change == nil {
 		return nil

@@ -54,8 +54,8 @@ func Write(c *layout.Cluster, dir, privateDir string) error {
 	)
 }
 
-// releasedAlerts identifies the alert files that earlier releases wrote, by the first digits of
-// each file's SHA-256.
+// releasedAlerts maps each release to the first digits of the SHA-256 of the Prometheus alerts file
+// that it wrote. A file with one of these hashes has not been edited by the operator.
 var releasedAlerts = map[string]string{
 	"0.5": "ed3d36c1908fc951",
 	"0.6": "f02865a610f2937b",
@@ -98,8 +98,9 @@ func writeTargets(path string, hosts []layout.Host, port int) error {
 	return layout.WriteFile(path, append(text, '\n'), layout.SharedMode)
 }
 
-// WithoutReadToken returns the paths of the configurations in dir that don't grant Prometheus
-// access, such as those from an earlier release.
+// WithoutReadToken returns the paths of the agents' and managers' configuration files that don't
+// mention the token with which Prometheus reads metrics. Files that an earlier release generated
+// may lack it.
 func WithoutReadToken(c *layout.Cluster, dir string) (paths []string, err error) {
 	for _, h := range c.Hosts {
 		names := []string{"agent.yaml"}
