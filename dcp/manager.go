@@ -13,14 +13,14 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Manager is a handle on the replications of one bucket into one node. Its methods may be called
-// from any goroutine. Each returns when it has an answer, when the manager's process dies, or when
-// its context ends; in the last two cases the request may still be carried out. Arguments are
-// copied.
+// Manager controls the replications of one bucket into one node. It is a handle for the process
+// that does the work. Its methods copy their arguments, and may be called from any goroutine. A
+// method returns when the process replies, when the process dies, or when the context ends. In the
+// last two cases the request may still be carried out.
 //
-// Only requests with the current epoch may change the desired streams. An epoch is current if it is
-// the highest one requested so far and [Manager.Prepare] has succeeded for it. Other requests are
-// refused with [StaleEpoch].
+// Requests that open or close streams carry an epoch, a number that the caller raises to shut out
+// its earlier requests. Such a request is only accepted if its epoch is the highest one passed to
+// [Manager.Prepare] so far, and that Prepare has succeeded. Otherwise it fails with [StaleEpoch].
 type Manager struct {
 	opts Options
 	pid  atomic.Pointer[actors.PID]
@@ -57,15 +57,19 @@ func Start(ctx context.Context, opts Options) (*Manager, error) {
 }
 
 // Child returns a child spec that runs the replications of one bucket into one node under your own
-// supervisor. It passes the [Manager] to ready once, before the processes start. That Manager stays
-// valid across restarts.
+// supervisor. The callback receives the [Manager] once, before the processes start. That Manager
+// stays valid across restarts.
 //
-// A restart closes all streams, and the new process knows neither the epoch nor the desired
-// streams. Nothing is replicated until you call [Manager.Prepare] with a new epoch, and then
-// [Manager.Resume] with all streams. Calls that were in flight have failed, and may or may not have
-// been carried out, so read the vbuckets' states again after Prepare. Your own supervisor doesn't
-// see restarts within the child: watch [Options].SupervisorEvents for a [supervisor.ChildStarted]
-// of "replication manager".
+// A restart closes all streams, and the manager forgets its epoch and which streams you asked for.
+// Calls in flight fail, and may or may not have been carried out. Nothing is replicated until you
+// take these steps:
+//
+//  1. Call [Manager.Prepare] with a new epoch.
+//  2. Read the vbuckets' states again.
+//  3. Call [Manager.Resume] with all streams.
+//
+// The child has an inner supervisor, whose restarts your own supervisor doesn't see. To notice
+// them, watch [Options].SupervisorEvents for a [supervisor.ChildStarted] of "replication manager".
 func Child(id string, opts Options, ready func(*Manager)) (supervisor.ChildSpec, error) {
 	opts, err := opts.validate()
 	if err != nil {
@@ -82,16 +86,17 @@ func Child(id string, opts Options, ready func(*Manager)) (supervisor.ChildSpec,
 	}, nil
 }
 
-// The strategy is one_for_all: the manager's state is worthless without the replications it
-// describes, and the other way round.
+// spec returns the supervisor of the manager process and its replications. They restart together
+// (one_for_all), because the manager's state describes the running replications, and neither is of
+// any use without the other.
 func (m *Manager) spec() supervisor.Spec {
 	name := fmt.Sprintf("%s into %s", m.opts.Bucket, m.opts.Consumer)
 	var replications *actors.PID
 	return supervisor.Spec{
 		Name:     "replications of " + name,
 		Strategy: supervisor.OneForAll,
-		// The replications go down whenever the manager process dies, so allow it a few more
-		// restarts.
+		// All replications go down with the manager process, so tolerate a few crashes before giving
+		// up.
 		Intensity: connRestarts,
 		Period:    connRestartPeriod,
 		Log:       m.opts.Log,
@@ -151,14 +156,17 @@ func (m *Manager) ask(ctx context.Context, msg any) (any, error) {
 	return pid.Call(ctx, msg)
 }
 
-// Prepare begins a new epoch. Pending calls of lower epochs fail with [ErrSuperseded] at once, and
-// Prepare returns when none of their requests is in flight. To that end, it resets connections that
-// still have unfinished work after Limits.Grace, and it fences failed takeovers. If fencing is
-// impossible, Prepare fails with [UnfencedError], and no vbucket states may be set on this node
-// until a later Prepare succeeds.
+// Prepare begins a new epoch, and returns once no earlier request can take effect any more. Pending
+// calls of lower epochs fail with [ErrSuperseded] at once. Prepare then deals with what they have
+// already sent to the engines:
 //
-// The first Prepare also closes connections left by an earlier manager, and fails if it can't. An
-// epoch lower than the highest one requested so far is refused with [StaleEpoch].
+//   - It waits for unfinished requests. After Limits.Grace, it resets their connections.
+//   - A failed takeover may still be running, so Prepare ends it as [Manager.Fence] does. If it
+//     can't, it fails with [UnfencedError]. You must then not set any vbucket state on this node
+//     until a later Prepare succeeds.
+//   - The first Prepare closes the connections left by an earlier manager, and fails if it can't.
+//
+// An epoch lower than the highest one requested so far is refused with [StaleEpoch].
 func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) {
 		p.checkAddresses()
@@ -166,12 +174,14 @@ func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	})
 }
 
-// Apply changes the desired streams of the vbuckets in changes, which maps each vbucket to its
-// producer, or to "" to close the stream. Apply returns when all these streams are live or closed.
-// Failures are reported in an [ApplyError]; a vbucket that failed keeps its previous desired
-// producer. owner names the operation, such as a move, that is working on these vbuckets; "" means
-// none. If a stream with an owner is lost, the manager reports the loss and does not restore the
-// stream.
+// Apply opens and closes streams, and returns when they are all live or closed. The map gives the
+// node from which to replicate each vbucket, or "" to close the vbucket's stream. Failures are
+// reported in an [ApplyError]. A vbucket that fails keeps the producer that was requested for it
+// before.
+//
+// The manager normally reopens a stream that is lost, for example in a crash. An operation such as
+// a move can prevent that by passing its name as the owner: the manager then only reports the loss.
+// Pass "" for no owner.
 func (m *Manager) Apply(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error {
 	return m.apply(ctx, epoch, owner, changes, opAdd)
 }
@@ -183,23 +193,27 @@ func (m *Manager) apply(ctx context.Context, epoch uint64, owner string, changes
 	})
 }
 
-// Resume is [Manager.Apply] for copies that must not lose data. If the producer wants a copy rolled
-// back, its stream is not opened and the vbucket fails with [RollbackRefused].
+// Resume is like [Manager.Apply], but never lets a local copy roll back, so that the copy loses no
+// data. If the producer asks for a rollback, the stream stays closed and the vbucket fails with
+// [RollbackRefused].
 func (m *Manager) Resume(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error {
 	return m.apply(ctx, epoch, owner, changes, opResume)
 }
 
-// RollBack is [Manager.Resume] for vbuckets that failed with [RollbackRefused], once the caller has
-// compared their copies. It allows the rollback, but only on the connection that refused it. If
-// that connection was lost in the meantime, the producer may have lost more data, and the vbucket
-// fails with [RollbackRefused] again.
+// RollBack opens streams that [Manager.Resume] has refused with [RollbackRefused], and this time
+// lets the local copies roll back. Call it once you have compared them with the producer's copies.
+//
+// The rollback is only allowed over the connection on which it was refused. If that connection has
+// been lost since, the producer may have lost more data, so the vbucket fails with
+// [RollbackRefused] again.
 func (m *Manager) RollBack(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error {
 	return m.apply(ctx, epoch, owner, changes, opRollBack)
 }
 
-// Want sets the desired producer of each vbucket in wanted, and returns at once. The manager opens
-// the streams in the background. Quarantined vbuckets (Status.KeptApart) come last, one at a time.
-// Vbuckets that already have a stream or an operation in progress stay as they are.
+// Want sets the node from which to replicate each of the given vbuckets, and returns at once. The
+// manager opens the streams in the background. Vbuckets whose streams have failed before (see
+// Status.KeptApart) come last, one at a time. Want skips vbuckets that already have a stream or an
+// operation in progress.
 func (m *Manager) Want(ctx context.Context, epoch uint64, wanted map[uint16]string) error {
 	return m.want(ctx, epoch, wanted, true)
 }
@@ -209,16 +223,18 @@ func (m *Manager) want(ctx context.Context, epoch uint64, wanted map[uint16]stri
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.want(id, epoch, wanted, rollBack, now) })
 }
 
-// ResumeLater is [Manager.Want] for copies that must not lose data. If the producer wants a copy
-// rolled back, the copy's stream stays closed, Status.Held lists the vbucket, and [StreamHeld] is
-// published.
+// ResumeLater is like [Manager.Want], but never lets a local copy roll back, so that the copy loses
+// no data. If the producer asks for a rollback, the stream stays closed. The manager then publishes
+// [StreamHeld] and lists the vbucket in Status.Held.
 func (m *Manager) ResumeLater(ctx context.Context, epoch uint64, wanted map[uint16]string) error {
 	return m.want(ctx, epoch, wanted, false)
 }
 
-// Retain closes every stream that is not in wanted, and removes those streams from the desired
-// streams. It never opens a stream. A vbucket with an operation in progress is treated as not
-// wanted, so that the operation cannot open a stream unexpectedly; see [Manager.Want].
+// Retain keeps the streams in the given map from vbucket to producer. It closes all other streams,
+// and the manager doesn't reopen them. Retain never opens a stream; use [Manager.Want] for that.
+//
+// If a vbucket has an operation in progress, its stream is closed even if the map lists it.
+// Otherwise that operation could open a stream unexpectedly.
 func (m *Manager) Retain(ctx context.Context, epoch uint64, owner string, wanted map[uint16]string) error {
 	wanted = maps.Clone(wanted)
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.retain(id, epoch, owner, wanted, now) })
@@ -234,8 +250,8 @@ func (m *Manager) Takeover(ctx context.Context, epoch uint64, owner string, vb u
 	return m.apply(ctx, epoch, owner, map[uint16]string{vb: producer}, opResumeTakeover)
 }
 
-// Release tells the manager that owner has finished. From then on, the manager restores the streams
-// of that owner's vbuckets after a crash.
+// Release ends an operation's ownership of its vbuckets; see [Manager.Apply]. From then on, the
+// manager itself reopens their streams after a crash.
 func (m *Manager) Release(ctx context.Context, epoch uint64, owner string) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.release(id, epoch, owner) })
 }
@@ -247,29 +263,34 @@ func (m *Manager) Fence(ctx context.Context, vb uint16, producer string) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.fence(id, vb, producer) })
 }
 
-// Expel closes the DCP connections from this node's engine to the given consumers, without
-// contacting the consumers. Once it returns nil, no takeover by those consumers can change the
-// state of a vbucket on this node. A vbucket that is in the dead state by then has been handed
-// over: the consumer is active, or becomes active when the last message reaches it. Ordinary
-// replications may reconnect at any time, which is harmless.
+// Expel stops the given nodes from taking over vbuckets from this node, without contacting them. It
+// closes the DCP connections on which this node's engine is their producer. Once it returns nil, no
+// takeover that they have begun can change the state of a vbucket on this node.
+//
+// If a vbucket is already in the dead state by then, its takeover has gone through: the other node
+// is active, or becomes active when the takeover's last message reaches it.
+//
+// Ordinary replications to those nodes may reconnect at any time, which is harmless.
 func (m *Manager) Expel(ctx context.Context, consumers []string) error {
 	ctx, cancel := context.WithTimeout(ctx, ExpelTime)
 	defer cancel()
 	return engines{opts: m.opts}.expel(ctx, consumers)
 }
 
-// Disconnect ends every replication of the bucket into this node's engine, including those left by
-// another process. Use it only while this manager's own replications are stopped, because running
-// ones would reconnect.
+// Disconnect makes this node's engine close all connections over which it receives replicas of the
+// bucket, including those that another process has left behind. Stop this manager's own
+// replications first, or they will reconnect.
 func (m *Manager) Disconnect(ctx context.Context) error {
 	_, err := engines{opts: m.opts, log: m.opts.Log}.nukeAll(ctx, nil)
 	return err
 }
 
-// Refresh picks up changed settings from [Options].Endpoints: certificates, credentials, features.
-// It returns at once. The replications then reconnect one at a time, each as soon as none of its
-// vbuckets has an operation in progress. Until a replication has reconnected, its
-// ReplicationStatus.Outdated is true.
+// Refresh tells the manager that [Options].Endpoints now returns different certificates,
+// credentials or features. It returns at once.
+//
+// The replications then reconnect with the new settings, one at a time. Each waits until none of
+// its vbuckets has an operation in progress. ReplicationStatus.Outdated is true for those that have
+// yet to reconnect.
 func (m *Manager) Refresh(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.refresh(id) })
 }
@@ -281,11 +302,13 @@ func (m *Manager) Shut(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.shut(id, now) })
 }
 
-// Suspend tells the manager that all its callers are gone, for example because the connection to a
-// remote manager broke. Requests that have not reached a node yet fail with [ErrSuspended], because
-// they may be outdated by the time they would arrive. New requests fail too, until
-// [Manager.Continue] or the next [Manager.Prepare]. Work in progress is finished, and lost streams
-// are restored. Suspend never blocks.
+// Suspend tells the manager that nobody is waiting for its replies any more, for example because
+// its requests came over a network connection that has broken.
+//
+// Requests that have not reached an engine yet fail with [ErrSuspended], because they might be
+// outdated by the time they arrive. New requests fail too, until [Manager.Continue] or the next
+// [Manager.Prepare]. The manager still finishes what the engines are working on, and still reopens
+// lost streams. Suspend never blocks.
 func (m *Manager) Suspend() { m.tell((*managerMachine).suspend) }
 
 // Continue undoes [Manager.Suspend]. It never blocks.
@@ -323,9 +346,9 @@ func (m *Manager) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-// Flight returns the last control events of a replication's current connections, oldest first. The
-// events that led up to a crash are in the [CrashError]. It fails with [ErrNoReplication] if the
-// replication isn't running.
+// Flight returns a replication's flight record, for debugging: the latest control events on its
+// current connections, oldest first. For connections that have crashed, the record is in the
+// [CrashError] instead. Flight fails with [ErrNoReplication] if the replication isn't running.
 func (m *Manager) Flight(ctx context.Context, producer string, conn int) ([]FlightEvent, error) {
 	answer, err := m.ask(ctx, flightRequest{key: replicationKey{producer: producer, conn: conn}})
 	events, _ := answer.([]FlightEvent)
@@ -350,8 +373,9 @@ func (m *Manager) TrackTraffic(vbs []uint16) { m.traffic.track(vbs) }
 // blocks.
 func (m *Manager) TrafficBytes() uint64 { return m.traffic.trackedBytes() }
 
-// Seal returns, for each vbucket, the highest seqno up to which this node may have acknowledged
-// durable writes to the active. Vbuckets for which that is unknown are left out. After Seal, no
-// further acknowledgements reach the active, so the caller should stop the replications. Seal never
-// blocks.
+// Seal stops this node's replicas from acknowledging any more durable writes to their actives. For
+// each vbucket, it returns the highest seqno that the replica may have acknowledged so far.
+// Vbuckets for which that is unknown are left out.
+//
+// Sealing can't be undone, so the caller should then stop the replications. Seal never blocks.
 func (m *Manager) Seal() map[uint16]uint64 { return m.traffic.confirmed.Seal() }

@@ -12,13 +12,15 @@ import (
 // managerMachine decides from which producer one node replicates each vbucket, and keeps those
 // streams running. It is a pure state machine.
 //
-// For each vbucket it knows the desired producer, which only requests of the current epoch may
-// change, and the replication that has its stream, if any. Work on one vbucket is strictly ordered:
-// a stream is closed on one replication before it is opened on another, because a node must never
-// have two consumer streams for a vbucket. Different vbuckets and different replications don't wait
-// for each other.
+// For each vbucket it records which producer was requested, and which replication (a pair of
+// connections to producer and consumer) carries the stream now. Only requests of the current epoch
+// may change the producer.
 //
-// Its decisions about whole replications are in manager_replications.go.
+// A node must never have two consumer streams for a vbucket. So changes to one vbucket run in
+// order, and the old stream is closed before the new one is opened. Different vbuckets and
+// different replications don't wait for each other.
+//
+// The code that starts and stops whole replications is in manager_replications.go.
 type managerMachine struct {
 	bucket, consumer string
 	conns            int
@@ -27,36 +29,39 @@ type managerMachine struct {
 	jitter func(time.Duration) time.Duration
 
 	epoch uint64
-	// prepared means that no request of an older epoch can take effect any more. Only then are
-	// requests accepted.
+	// prepared means that Prepare has succeeded for the current epoch, so no request of an older
+	// epoch can still take effect. Until then, requests to change streams are refused.
 	prepared bool
 	replicas map[uint16]*replica
-	// lost holds the replicas whose stream may be opened without a new request: it was lost, or
-	// desired but never opened. A stream that was closed on request is not lost.
+	// lost holds the vbuckets whose streams the manager may open on its own initiative. Either the
+	// stream broke, or a caller asked for it to be opened in the background. A stream that a caller
+	// has closed is not listed.
 	lost         map[uint16]*replica
 	replications map[replicationKey]*replicationState
-	// calls are the unanswered requests, except for prepares and stops.
+	// calls holds the requests that await a reply. Calls of Prepare and Shut are tracked separately.
 	calls    map[callID]struct{}
 	prepares []*prepare
-	// unfenced holds the takeovers that failed and may still be running. staleConnections tracks
-	// whether connections left by an earlier manager may still be open.
+	// unfenced and staleConnections track what could still change a vbucket's state behind our back,
+	// and must be ended before Prepare succeeds: takeovers that failed but may still be running, and
+	// connections that an earlier manager left open.
 	unfenced         map[replicationKey]*unfencedTakeovers
 	staleConnections staleConnections
-	// batches collects the operations for each replication during one event. sent holds the batches
-	// that await an answer.
+	// batches gathers the stream operations that result from the current event, so that each
+	// replication gets them in a single call. sent holds the calls that await a reply.
 	batches map[replicationKey]*batch
 	sent    map[callID]*batch
 	nextID  callID
 	// streamRequests is [Status].StreamRequests, and vbucketRequests the same for each vbucket.
 	streamRequests  uint64
 	vbucketRequests map[uint16]uint64
-	// foreignSearch tracks the search for connections that are not ours and may hold the stream of
-	// a vbucket we want.
+	// foreignSearch tracks the search for another process's connections to the engine. Such a
+	// connection may have a vbucket's stream open, and so keep us from opening our own.
 	foreignSearch foreignSearch
-	// rebuilding is the replication whose outdated connections are being replaced.
+	// rebuilding is the replication that is reconnecting because it was marked as outdated, for
+	// example after a certificate change. Only one does so at a time.
 	rebuilding replicationKey
 	stop       managerStop
-	// suspended is set from Suspend to Continue.
+	// suspended is true after [Manager.Suspend], until the next Continue or Prepare.
 	suspended bool
 	out       []managerEffect
 }
@@ -79,7 +84,8 @@ func newManagerMachine(bucket, consumer string, conns int, limits Limits) *manag
 
 func (m *managerMachine) emit(e managerEffect) { m.out = append(m.out, e) }
 
-// takeEffects sends the collected operations and returns the effects of the last event.
+// takeEffects returns the actions that the process must carry out for the last event, and clears
+// the list. It first adds a call for each replication that has new stream operations.
 func (m *managerMachine) takeEffects() []managerEffect {
 	m.flush()
 	out := m.out
@@ -87,7 +93,8 @@ func (m *managerMachine) takeEffects() []managerEffect {
 	return out
 }
 
-// admitInEpoch accepts a request if it has the prepared epoch and there is room for it.
+// admitInEpoch is like admit, for a request that carries an epoch. It also refuses the request
+// unless the epoch is current, Prepare has succeeded for it, and the manager is not suspended.
 func (m *managerMachine) admitInEpoch(id callID, epoch uint64) bool {
 	var err error
 	switch {
@@ -106,8 +113,9 @@ func (m *managerMachine) admitInEpoch(id callID, epoch uint64) bool {
 	return false
 }
 
-// admit accepts a request or refuses it at once. The number of unanswered requests is limited, but
-// an accepted request is never dropped.
+// admit registers a request as awaiting a reply, and returns true. If the manager is shutting down
+// or has too many such requests, admit replies with an error and returns false. Overload never
+// drops a request that was already registered.
 func (m *managerMachine) admit(id callID) bool {
 	var err error
 	switch {
@@ -123,7 +131,8 @@ func (m *managerMachine) admit(id callID) bool {
 	return false
 }
 
-// answer answers an accepted request, unless it has been answered already.
+// answer sends the reply to a request that admit has registered. It does nothing if the request
+// already has its reply.
 func (m *managerMachine) answer(id callID, err error) {
 	if _, open := m.calls[id]; open {
 		delete(m.calls, id)
@@ -131,22 +140,24 @@ func (m *managerMachine) answer(id callID, err error) {
 	}
 }
 
-// apply sets the desired producer of each vbucket in changes; "" means none. add is the operation
-// that opens their streams.
+// apply handles [Manager.Apply] and its variants, which differ only in the kind of operation that
+// opens the streams. The map gives each vbucket's new producer, or "" to close its stream.
 func (m *managerMachine) apply(id callID, epoch uint64, owner string, changes map[uint16]string, add opKind, now time.Time) {
 	if m.admitInEpoch(id, epoch) {
 		m.change(id, owner, changes, add, now)
 	}
 }
 
-// applyCall is a request that is answered once all its vbuckets are settled.
+// applyCall collects the results of a request that changes several vbuckets. The caller gets its
+// reply once every vbucket has a result.
 type applyCall struct {
 	id   callID
 	open int
 	errs map[uint16]error
 }
 
-// change starts the work of a request that was accepted.
+// change queues one stream change for each vbucket in a request. The request must already have
+// passed admitInEpoch.
 func (m *managerMachine) change(id callID, owner string, changes map[uint16]string, add opKind, now time.Time) {
 	call := &applyCall{id: id, open: len(changes), errs: map[uint16]error{}}
 	for _, vb := range slices.Sorted(maps.Keys(changes)) {
@@ -162,7 +173,9 @@ func (m *managerMachine) change(id callID, owner string, changes map[uint16]stri
 	}
 }
 
-// settle reports the result of one vbucket to its caller. The work itself may continue.
+// settle records one vbucket's result in the request that w belongs to, and replies to that request
+// if it was the last result missing. It doesn't stop w: an operation that an engine has received
+// keeps running.
 func (m *managerMachine) settle(w *work, err error) {
 	call := w.call
 	if call == nil {
@@ -182,8 +195,8 @@ func (m *managerMachine) settle(w *work, err error) {
 	}
 }
 
-// retain closes every stream that is not in wanted and removes it from the desired streams. It
-// opens no streams.
+// retain handles [Manager.Retain]. It closes the streams that the map doesn't list, and clears
+// their producers so that they are not reopened.
 func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted map[uint16]string, now time.Time) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -200,9 +213,12 @@ func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted ma
 	m.stopIdleReplications()
 }
 
-// want sets desired producers and answers at once. The streams are opened like those lost in a
-// crash: healthy ones first, then the quarantined ones, one at a time. rollBack allows rollbacks as
-// long as the producer stays connected.
+// want handles [Manager.Want] and [Manager.ResumeLater]. It records each vbucket's producer and
+// replies at once. It marks the streams as lost, so that reconcile opens them as it would after a
+// crash.
+//
+// If rollBack is true, the copies may roll back, but only until the connection to the producer is
+// lost.
 func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string, rollBack bool, now time.Time) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -228,7 +244,8 @@ func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string,
 	m.answer(id, nil)
 }
 
-// release hands the vbuckets of an owner back to the manager.
+// release handles [Manager.Release]. It clears the owner of an operation's vbuckets, so that the
+// manager may reopen their streams itself.
 func (m *managerMachine) release(id callID, epoch uint64, owner string) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -249,15 +266,17 @@ func (m *managerMachine) replicationOf(key replicationKey) Replication {
 	return Replication{Bucket: m.bucket, Producer: key.producer, Consumer: m.consumer, Conn: key.conn}
 }
 
-// replica is one vbucket on this node.
+// replica is the replication state of one vbucket on this node: the stream it should have, the
+// stream it has, and any change in progress.
 type replica struct {
 	vb uint16
-	// desired is the producer, "" for none. owner is the operation that requested it, until that
-	// operation releases it.
+	// desired is the node from which the vbucket should be replicated, or "" for none. owner names
+	// the operation, such as a move, that asked for the stream and has not called Release yet. While
+	// there is an owner, the manager doesn't reopen a lost stream.
 	desired, owner string
 	epoch          uint64
-	// on is the replication with the vbucket's stream, if has is true; since is when
-	// the stream came up.
+	// These fields describe the open stream: whether there is one (has), which replication carries it
+	// (on), and when it was opened (since).
 	on    replicationKey
 	has   bool
 	since time.Time
@@ -267,35 +286,42 @@ type replica struct {
 	// restored. The vbucket is quarantined until notBefore.
 	failures  int
 	notBefore time.Time
-	// unavailable means that the last failure was only due to a copy that is dead or missing.
+	// unavailable means that the last attempt to reopen the stream failed with NOT_MY_VBUCKET: a copy
+	// is dead or missing, and the stream did no harm to the connection.
 	unavailable bool
-	// exists is when the engine first refused to add the stream because one already exists,
-	// although none of our replications has it. While blocked is set, we search for the connection
-	// that holds that stream.
+	// The engine may refuse to add the stream because it already has one, although none of our
+	// replications carries it. The field exists records when that first happened. The field blocked
+	// suspends the retries while we look for the connection that has the stream.
 	exists  time.Time
 	blocked bool
-	// held is the rollback that was refused when the manager tried to restore the stream. The
-	// stream stays closed until a caller requests it. compared means that a caller has requested
-	// the stream after comparing the copies, and that the producer has stayed connected since.
+	// The manager doesn't let a copy roll back when it reopens a stream on its own. The field held
+	// records such a refused rollback, and keeps the stream closed until a caller asks for it.
+	//
+	// The field compared allows the rollback. Want sets it, because its caller has compared the copy
+	// with the producer's. It is cleared when the connection to the producer is lost.
 	held     *RollbackRefused
 	compared bool
 }
 
-// work is one change of one vbucket.
+// work is a change to one vbucket's stream: opening it, closing it, moving it to another producer,
+// or a takeover.
 type work struct {
 	replica  *replica
 	producer string
 	previous string
-	// call is nil once it has been answered, and for the manager's own work.
+	// call is the request that awaits the result. It is nil once the result has been reported, and if
+	// the manager is reopening a lost stream on its own (own is then true).
 	call *applyCall
 	own  bool
-	// add is how the stream is opened: opAdd, opResume, opRollBack or opResumeTakeover.
+	// add is the kind of operation that opens the stream: opAdd, opResume, opRollBack or
+	// opResumeTakeover.
 	add opKind
-	// probe means that the vbucket is quarantined and is being tried alone.
+	// probe marks the retry of a stream that has failed before. The stream is opened on its own, so
+	// that a new crash can be traced to it.
 	probe   bool
 	closing bool
-	// collateral means that the whole call failed because its connection did, so the failure is not
-	// attributed to this vbucket.
+	// collateral means that the change failed only because its connection did, along with all other
+	// changes in the same call. The failure then doesn't count against this vbucket.
 	collateral bool
 }
 
@@ -332,8 +358,9 @@ func (m *managerMachine) sortedReplicas() []*replica {
 
 func byVBucket(a, b *replica) int { return int(a.vb) - int(b.vb) }
 
-// enqueue queues work behind the vbucket's current operation. It replaces work that is already
-// queued, because only the latest request counts.
+// enqueue starts w, or queues it if the vbucket has a change in progress. The queue has one slot: a
+// change that is already waiting there fails with ErrSuperseded, because only the latest request
+// matters.
 func (m *managerMachine) enqueue(r *replica, w *work, now time.Time) {
 	if r.next != nil {
 		m.settle(r.next, ErrSuperseded)
@@ -342,8 +369,8 @@ func (m *managerMachine) enqueue(r *replica, w *work, now time.Time) {
 	m.startNext(r, now)
 }
 
-// startNext starts the operation that is queued for the vbucket, unless another one is
-// still running.
+// startNext starts the vbucket's queued stream change, unless an earlier change is still in
+// progress.
 func (m *managerMachine) startNext(r *replica, now time.Time) {
 	if r.work != nil || r.next == nil {
 		return
@@ -358,8 +385,8 @@ func (m *managerMachine) startNext(r *replica, now time.Time) {
 	m.step(w, now)
 }
 
-// step takes the next step of w: it first closes the stream on its current replication, and then
-// opens it on the desired one.
+// step issues the next operation that w needs. Moving a stream to another producer takes two steps:
+// the first closes the old stream, and the second opens the new one.
 func (m *managerMachine) step(w *work, now time.Time) {
 	r := w.replica
 	target := m.key(w.producer, r.vb)
@@ -378,8 +405,8 @@ func (m *managerMachine) step(w *work, now time.Time) {
 	}
 }
 
-// batch adds changes to the pending batch of a replication. If the replication can't accept them, w
-// fails and the stream stays as it was.
+// batch adds stream operations to the next call that a replication will get. If the replication
+// can't take them, for example because it is overloaded, w fails and the stream is left unchanged.
 func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, changes ...streamChange) {
 	if err := m.accept(key, len(changes)); err != nil {
 		m.finish(w, err, now)
@@ -406,7 +433,8 @@ func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, chang
 	b.works = append(b.works, w)
 }
 
-// accept returns why a replication can't take n more operations, or nil if it can.
+// accept checks whether a replication can take n more stream operations. If it can't, the error
+// says why.
 func (m *managerMachine) accept(key replicationKey, n int) error {
 	s, ok := m.replications[key]
 	var err error
@@ -423,8 +451,8 @@ func (m *managerMachine) accept(key replicationKey, n int) error {
 	return m.replicationOf(key).wrap(err)
 }
 
-// flush turns the collected operations into one call per replication. If a replication isn't
-// running, the call waits until it is.
+// flush sends each replication the stream operations gathered during this event, in a single call.
+// If the replication isn't running, the call is queued until it has started.
 func (m *managerMachine) flush() {
 	for _, key := range slices.SortedFunc(maps.Keys(m.batches), compareKeys) {
 		b := m.batches[key]
@@ -440,8 +468,11 @@ func (m *managerMachine) flush() {
 	}
 }
 
-// handleReplicatorAnswer handles a replicator's answer: err if the whole call failed, errs for
-// individual vbuckets. incarnation is that of the connections that got the call, 0 if none did.
+// handleReplicatorAnswer handles a replication's reply to a batch of stream operations. err is set
+// if the whole batch failed, and errs has the failures of individual vbuckets.
+//
+// Each reconnect gives the connections the next higher number, their incarnation. The argument of
+// that name identifies the connections that received the batch, and is 0 if none did.
 func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error, err error, incarnation uint64, now time.Time) {
 	b, ok := m.sent[id]
 	if !ok {
@@ -454,8 +485,8 @@ func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error
 		}
 		s.backlog = max(s.backlog-len(b.changes), 0)
 		if err != nil && s.phase == replicationUp && incarnation >= s.incarnation {
-			// The replication's connections are gone, but the event that reports this has not
-			// arrived yet.
+			// The failed call shows that the connections have crashed. Don't treat the replication as up
+			// while the crash event is still on its way.
 			s.phase = replicationConnecting
 		}
 		var refused *RollbackRefused
@@ -485,7 +516,8 @@ func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error
 	m.reconcile(now)
 }
 
-// handleVBucketResult handles the answer for one vbucket.
+// handleVBucketResult handles the result of opening or closing one vbucket's stream. It records
+// whether the vbucket now has a stream, and then finishes w or takes its next step.
 func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err error, now time.Time) {
 	r, refused := w.replica, refusedClose(err)
 	switch {
@@ -503,8 +535,9 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 		r.held = nil
 		delete(m.lost, r.vb)
 	case !w.closing && refused == nil:
-		// An existing stream was lost with its connection, or had ended unnoticed. A stream that a
-		// takeover has closed is no longer wanted.
+		// Opening the stream failed. If we thought that it was already open, it has died with its
+		// connection or ended unnoticed, so mark it as lost. A failed takeover has no producer to
+		// replicate from, so its stream won't be reopened.
 		if r.has {
 			m.lost[r.vb] = r
 		}
@@ -514,7 +547,8 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 	case err != nil || !w.closing:
 		m.finish(w, err, now)
 	case w.call == nil:
-		// A newer request came before the stream could be opened, and the caller has been told.
+		// The old stream is closed, but the request was cancelled in the meantime and its caller
+		// already has the error. Don't open the new stream.
 		m.finish(w, ErrSuperseded, now)
 	default:
 		w.closing = false
@@ -531,8 +565,9 @@ func refusedClose(err error) *StreamStatusError {
 	return nil
 }
 
-// finish settles a work item. If it failed, the desired producer reverts to its value
-// before the request.
+// finish ends a stream change, reports its result, and starts the vbucket's next change. If the
+// change failed and wasn't a takeover, the vbucket goes back to the producer that was requested
+// before.
 func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	r := w.replica
 	r.work = nil
@@ -548,7 +583,8 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	case w.own:
 		m.handleRestoreFailure(w, err, now)
 	case existsAlready(err) && now.Sub(m.foreignSearch.last) >= m.limits.Close:
-		// The caller gets the error. End foreign connections, so that its next attempt can succeed.
+		// Another process's connection may have the stream open. This request fails, but close such
+		// connections so that the caller's next attempt can succeed.
 		m.searchForeign(now)
 	}
 	m.settle(w, err)
@@ -556,19 +592,22 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	m.dropIfIdle(r)
 }
 
-// shutPause is the interval between queries to a producer that does not admit clients.
+// shutPause is how long to wait before asking a producer again whether it has enabled client
+// traffic. Lost streams are not reopened until it has.
 const shutPause = time.Second
 
-// Only streams that were lost are restored. It is not enough that a vbucket once had a stream: its
-// owner may have closed it, and engines accept streams for any replica.
+// The manager reopens streams on its own, under three restrictions.
 //
-// A restored stream must not roll the copy back. An engine that was killed comes back without its
-// last writes, and an engine may have been given older files. A stream from such an engine would
-// delete from the copy whatever the engine lacks, before the two copies could be compared.
+// First, the stream must have been lost, not closed on request. An engine accepts a stream for any
+// replica, so it wouldn't stop us from reopening a stream that a move has closed on purpose.
 //
-// Nor is a stream restored from an engine that has restarted and does not accept clients yet. Its
-// actives may be outdated, and would commit old durable writes as soon as a replica acknowledges
-// them. Such a commit would look like a client's write that the other copies lack.
+// Second, the local copy must not roll back. The producer may have less data than the copy, because
+// it was killed and lost its last writes, or was given older files. A rollback would delete those
+// writes from the copy too, before anyone could compare the two.
+//
+// Third, a producer that has restarted must have enabled client traffic again. Until then its
+// actives may be outdated, and they would commit old durable writes as soon as a replica
+// acknowledged them. Such a commit would look like a new write that the other copies lack.
 
 // forgetStreams forgets the streams of a replication that lost its connections.
 func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
@@ -585,8 +624,8 @@ func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
 	}
 }
 
-// handleLostStream forgets a stream that was lost. If the vbucket has an owner, the owner is told
-// and decides what to do.
+// handleLostStream records that a vbucket's stream has broken. If an operation such as a move owns
+// the vbucket, it publishes StreamLost, and that operation decides whether to reopen the stream.
 func (m *managerMachine) handleLostStream(r *replica, now time.Time) {
 	if now.Sub(r.since) >= settledAfter {
 		r.failures, r.notBefore = 0, time.Time{}
@@ -611,8 +650,9 @@ func (m *managerMachine) handleStreamEnded(key replicationKey, vb uint16, now ti
 	m.dropIfIdle(r)
 }
 
-// forgetComparisons clears the compared flag of a replication's vbuckets after its connection was
-// lost, because the producer may have come back with different data.
+// forgetComparisons withdraws the permission to roll back from the vbuckets that are waiting for a
+// stream on a replication whose connection was lost. The permission rested on a comparison with the
+// producer's copy, and the producer may come back with different data.
 func (m *managerMachine) forgetComparisons(key replicationKey) {
 	for _, r := range m.lost {
 		if r.compared && m.key(r.desired, r.vb) == key {
@@ -621,9 +661,11 @@ func (m *managerMachine) forgetComparisons(key replicationKey) {
 	}
 }
 
-// quarantine quarantines the vbuckets that a crash names, up to Limits.Suspects. A crash that names
-// more was probably not caused by any single vbucket, so the rest are restored with the healthy
-// ones. Vbuckets whose desired producer has changed meanwhile are skipped.
+// quarantine sets aside the vbuckets that a crash's error blames, so that their streams are retried
+// later and one at a time. It skips vbuckets that are no longer meant to use this replication.
+//
+// At most Limits.Suspects vbuckets per replication are set aside. If the error blames more,
+// probably no single vbucket is at fault, so the rest are reopened with the healthy ones.
 func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time.Time) {
 	counted := slices.Compact(slices.Sorted(slices.Values(named)))
 	room := m.limits.Suspects
@@ -638,26 +680,29 @@ func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time
 			continue
 		}
 		room--
-		// If the vbucket was being probed, the probe's failure has already postponed it.
+		// If the crash happened during this vbucket's own retry, that failure has already set a
+		// backoff. Don't count it twice.
 		if !now.Before(r.notBefore) {
 			m.postpone(r, now)
 		}
 	}
 }
 
-// isWantedOver reports whether r's desired stream belongs on the replication key, and r has no
-// stream on another replication.
+// isWantedOver reports whether the vbucket should be streamed over the given replication. It
+// returns false as long as the vbucket still has a stream on a different one.
 func (m *managerMachine) isWantedOver(r *replica, key replicationKey) bool {
 	return r.desired != "" && m.key(r.desired, r.vb) == key && (!r.has || r.on == key)
 }
 
-// handleRestoreFailure decides when a stream that the manager could not restore is tried again.
+// handleRestoreFailure is called when the manager has failed to reopen a lost stream. Depending on
+// the error, it decides whether and when to try again.
 func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time) {
 	r := w.replica
 	var refused *RollbackRefused
 	switch {
 	case errors.As(err, &refused):
-		// The stream stays closed until a caller that has compared the copies requests it.
+		// Don't retry: the rollback would delete data. A caller must compare this copy with the
+		// producer's, and then ask for the stream again.
 		r.held = refused
 		m.emit(publishManager{StreamHeld{Link: m.replicationOf(m.key(r.desired, r.vb)), VB: r.vb, Seqno: refused.Seqno, At: now}})
 	case existsAlready(err):
@@ -669,17 +714,20 @@ func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time)
 	}
 }
 
-// postpone quarantines a vbucket for a period that doubles with each failure.
+// postpone counts a failure of the vbucket's stream, and delays the next attempt to open it. The
+// delay doubles with each failure.
 func (m *managerMachine) postpone(r *replica, now time.Time) {
 	r.notBefore = now.Add(m.pause(r.failures, firstReplicaRetry))
 	r.failures++
 	r.unavailable = false
 }
 
-// reconcile restores lost streams on replications that are up. It skips vbuckets with an owner, and
-// does nothing while a new epoch is being prepared. On each replication the healthy vbuckets go
-// first, all together. The quarantined vbuckets follow one at a time, while nothing else is in
-// progress.
+// reconcile reopens lost streams whose replication is up. On each replication, vbuckets without
+// recent failures go first, in one batch. Those that have failed before follow one at a time, when
+// the replication has nothing else in progress.
+//
+// It skips vbuckets that belong to an operation such as a move, and does nothing while a Prepare is
+// pending.
 func (m *managerMachine) reconcile(now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -706,7 +754,8 @@ func (m *managerMachine) reconcile(now time.Time) {
 	}
 }
 
-// needsRestore reports whether the manager should restore a stream.
+// needsRestore reports whether a vbucket has lost a stream that it should have, and it is up to the
+// manager to reopen it.
 func (m *managerMachine) needsRestore(r *replica) bool {
 	return m.lost[r.vb] != nil && r.desired != "" && !r.has && r.work == nil &&
 		r.next == nil && r.owner == "" && !r.blocked && r.held == nil
@@ -733,8 +782,9 @@ func (m *managerMachine) restore(r *replica, now time.Time) {
 	}
 }
 
-// handleProducerAnswer records whether a producer admits clients. It ignores the answer to a query
-// from before the connections came up.
+// handleProducerAnswer records whether a producer has enabled client traffic, which it must have
+// before lost streams are reopened. It ignores all replies but the one to the latest query since
+// the replication connected.
 func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, admits bool, now time.Time) {
 	if s, ok := m.replications[key]; ok && s.asked == id {
 		s.admits, s.askAt = admits, now.Add(shutPause)
@@ -742,8 +792,9 @@ func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, adm
 	}
 }
 
-// probeNext tries the next quarantined vbucket in s.waiting. It leaves the scan of all vbuckets to
-// the next tick, because a scan after each probe would take too long if many are quarantined.
+// probeNext is called after the retry of a stream that had failed before, and retries the next such
+// stream in s.waiting. It is a shortcut for reconcile, whose scan of all lost streams would be too
+// slow to repeat after each of many retries. The next tick does that scan.
 func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -757,22 +808,28 @@ func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	}
 }
 
-// prepare is a request for a new epoch. It waits until no request of an older epoch is in flight.
+// prepare is a pending call of [Manager.Prepare]. It gets its reply once no request of an older
+// epoch is in flight.
 type prepare struct {
 	id      callID
 	expires time.Time
 	reset   bool
 }
 
-// unfencedTakeovers holds the takeovers that failed on a replication. The field after is the
-// incarnation on which the last of them failed. asked means that the fence is in progress.
+// unfencedTakeovers holds the takeovers that have failed on one replication but may still be
+// running in the engine. Reopening the consumer connection, called a fence, ends them.
+//
+// The field after is the number (incarnation) of the connection on which the latest one failed, so
+// the fence must open a connection with a higher number. The field asked is set while that fence is
+// in progress.
 type unfencedTakeovers struct {
 	vbs   []uint16
 	after uint64
 	asked bool
 }
 
-// staleConnections is the state of the connections of an earlier manager.
+// staleConnections says how far we have got in closing the connections that an earlier manager may
+// have left open in the engine.
 type staleConnections uint8
 
 const (
@@ -781,15 +838,19 @@ const (
 	staleGone
 )
 
-// A takeover can't be cancelled, only fenced. When one fails, the message that makes the consumer
-// active may already be in its socket, so it is unknown which node is active. Reopening the
-// connection under the same name settles that: when the engine answers, it has ended the streams of
-// the old connection. Prepare does not succeed until then. The same goes for connections that an
-// earlier manager has left behind.
+// A takeover can't be cancelled. When one fails, the message that makes the consumer active may
+// already be in the consumer's socket, so either node may end up active.
+//
+// The remedy is a fence: we open a new consumer connection with the same name. By the time the
+// engine replies, it has ended all streams of the old connection, and the vbucket's state can't
+// change any more. Prepare doesn't succeed until every failed takeover has been fenced, and so has
+// every connection that an earlier manager has left behind.
 
-// prepare begins a new epoch. Calls of older epochs fail at once, and their operations that have
-// not started are dropped. Requests that have reached an engine must finish, because a stream that
-// is being added can't be cancelled. If they outlast the grace period, their connections are reset.
+// prepare begins a new epoch. All pending requests fail at once, and their operations are dropped
+// unless an engine has received them.
+//
+// An ADD_STREAM can't be cancelled, so prepare's reply waits for the operations that engines have
+// received. If they take longer than Limits.Grace, their connections are reset.
 func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	var err error
 	switch {
@@ -810,7 +871,8 @@ func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	m.epoch = epoch
 	m.prepared = false
 	m.suspended = false
-	// Register the prepare first, so that no new work starts in the meantime.
+	// Add this call to m.prepares before failing the older requests, because that keeps the manager
+	// from reopening lost streams in the meantime.
 	m.prepares = append(m.prepares, &prepare{id: id, expires: now.Add(m.limits.Grace)})
 	for _, r := range m.sortedReplicas() {
 		if r.next != nil {
@@ -830,8 +892,9 @@ func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	m.finishPrepares()
 }
 
-// suspend fails all work that no node has seen yet. A stream that is moving to another producer is
-// closed, but not opened again.
+// suspend handles [Manager.Suspend]. It fails all stream changes that no engine has received yet.
+// If a vbucket is switching producers and its old stream is already being closed, the close
+// completes but the new stream is not opened.
 func (m *managerMachine) suspend(now time.Time) {
 	m.suspended = true
 	for _, r := range m.sortedReplicas() {
@@ -846,7 +909,8 @@ func (m *managerMachine) suspend(now time.Time) {
 	m.cancelUnsent(ErrSuspended, now)
 }
 
-// cancelUnsent fails the calls that no connection has seen.
+// cancelUnsent fails the batches of stream operations that are still waiting for their replication
+// to start or to connect.
 func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	for _, s := range m.sortedReplications() {
 		if s.isRunning() {
@@ -857,8 +921,9 @@ func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	}
 }
 
-// finishPrepares answers the pending prepares once no request of an older epoch is in flight or can
-// still be sent.
+// finishPrepares lets the pending Prepare calls succeed if nothing from an older epoch can still
+// take effect: all stream operations have finished, and failed takeovers and an earlier manager's
+// connections have been ended.
 func (m *managerMachine) finishPrepares() {
 	if len(m.prepares) == 0 || len(m.sent) > 0 || len(m.batches) > 0 || len(m.unfenced) > 0 || m.staleConnections != staleGone {
 		return
@@ -874,8 +939,9 @@ func (m *managerMachine) answerPrepares(err error) {
 	m.prepares = nil
 }
 
-// expirePrepares resets the connections that are still busy with an older epoch after the grace
-// period. Their calls fail with the crash, and the prepare gets its answer.
+// expirePrepares keeps a Prepare from waiting forever. Once it has waited for Limits.Grace, the
+// replications that still have unfinished operations are made to reconnect. That fails the
+// operations, so the Prepare can complete.
 func (m *managerMachine) expirePrepares(now time.Time) {
 	for _, p := range m.prepares {
 		if p.reset || now.Before(p.expires) {
@@ -894,7 +960,8 @@ func (m *managerMachine) expirePrepares(now time.Time) {
 	}
 }
 
-// handleTakeoverFailed remembers a failed takeover if an engine may have received it.
+// handleTakeoverFailed records a failed takeover that may still be running in an engine, so that
+// Prepare won't succeed until it has been ended. It ignores takeovers that never began.
 func (m *managerMachine) handleTakeoverFailed(vb uint16, key replicationKey, err error, incarnation uint64) {
 	if incarnation == 0 || refusedBeforehand(err) {
 		return
@@ -913,8 +980,8 @@ func (m *managerMachine) handleTakeoverFailed(vb uint16, key replicationKey, err
 	m.fenceAll()
 }
 
-// refusedBeforehand reports whether a takeover failed before its stream began, so that there is
-// nothing to fence.
+// refusedBeforehand reports whether a takeover's error shows that the takeover stream was never
+// opened. Such a takeover can't change the vbucket's state later, so it needs no cleanup.
 func refusedBeforehand(err error) bool {
 	var refused *StreamStatusError
 	if errors.As(err, &refused) {
@@ -924,7 +991,9 @@ func refusedBeforehand(err error) bool {
 	return errors.As(err, &rollback) || errors.Is(err, ErrStreamOpen)
 }
 
-// lastIncarnation is the newest incarnation that may have received a call, at least 1.
+// lastIncarnation returns the number of the replication's latest known connection, for a call that
+// may or may not have reached it. The result is at least 1, because 0 would mean that no connection
+// got the call.
 func (m *managerMachine) lastIncarnation(key replicationKey) uint64 {
 	if s, ok := m.replications[key]; ok {
 		return max(s.incarnation, 1)
@@ -932,7 +1001,9 @@ func (m *managerMachine) lastIncarnation(key replicationKey) uint64 {
 	return 1
 }
 
-// fenceAll starts the fences that a pending prepare is waiting for.
+// fenceAll starts the cleanup that a pending Prepare needs. It closes the connections left by an
+// earlier manager, and reopens each connection on which a takeover has failed, which ends that
+// takeover for certain.
 func (m *managerMachine) fenceAll() {
 	if len(m.prepares) == 0 {
 		return
@@ -944,7 +1015,8 @@ func (m *managerMachine) fenceAll() {
 	for _, key := range slices.SortedFunc(maps.Keys(m.unfenced), compareKeys) {
 		u, s := m.unfenced[key], m.replications[key]
 		if u.asked || (s != nil && s.phase == replicationStarting) {
-			// If the replication is starting, wait until it runs.
+			// Either the connection is already being reopened, or the replication is still starting. In
+			// the second case, fenceAll is called again once it has started.
 			continue
 		}
 		u.asked = true
@@ -952,9 +1024,10 @@ func (m *managerMachine) fenceAll() {
 	}
 }
 
-// handleTakeoverFenced handles the outcome of a fence. If err is nil, the consumer connection was
-// reopened later than the given incarnation. Takeovers that failed on later incarnations still need
-// their own fence.
+// handleTakeoverFenced handles the result of reopening a consumer connection to end failed
+// takeovers. Success covers the takeovers that failed on connections up to the given number
+// (incarnation). If another has failed on a newer connection since, the connection must be reopened
+// once more.
 func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {
@@ -969,23 +1042,26 @@ func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, 
 	}
 }
 
-// handleOpened records that the consumer connection of incarnation is open, which fences all
-// earlier incarnations.
+// handleOpened is called when a replication has opened a new consumer connection, with the given
+// number (incarnation). The engine has then ended all streams of the earlier connections, so
+// takeovers that failed on those can no longer be running.
 func (m *managerMachine) handleOpened(key replicationKey, incarnation uint64) {
 	if u, ok := m.unfenced[key]; ok && u.after < incarnation {
 		m.handleTakeoverFenced(key, incarnation-1, nil)
 	}
 }
 
-// forgetIncarnations is called when a replication starts over and counts its incarnations from 1
-// again. Opening any of the new incarnations then fences the failed takeovers.
+// forgetIncarnations is called when a replication's processes have exited. Their successors will
+// number their connections from 1 again, so the number recorded for failed takeovers is reset: any
+// new connection ends those takeovers.
 func (m *managerMachine) forgetIncarnations(key replicationKey) {
 	if u, ok := m.unfenced[key]; ok {
 		u.after = 0
 	}
 }
 
-// handleStaleNuked handles the outcome of a nukeStale.
+// handleStaleNuked handles the result of closing the connections that an earlier manager left in
+// the engine. If that failed, the pending Prepare calls fail, and the next one tries again.
 func (m *managerMachine) handleStaleNuked(err error) {
 	if err != nil {
 		m.staleConnections = staleUnknown
@@ -996,8 +1072,8 @@ func (m *managerMachine) handleStaleNuked(err error) {
 	m.finishPrepares()
 }
 
-// fence reopens the consumer connection of the replication that carries vb from producer, and
-// answers the call with the outcome.
+// fence handles [Manager.Fence]. It finds the replication for the vbucket and producer, and reopens
+// its consumer connection, which ends all of that connection's streams. The caller gets the result.
 func (m *managerMachine) fence(id callID, vb uint16, producer string) {
 	if !m.admit(id) {
 		return
@@ -1017,11 +1093,12 @@ type managerEffect interface{ managerEffect() }
 type (
 	// startReplication starts a replication's supervisor. handleReplicationStarted is the answer.
 	startReplication struct{ key replicationKey }
-	// stopReplication closes a replication's streams, then terminates it. handleReplicationStopped
-	// is the answer.
+	// stopReplication closes a replication's streams and then terminates its processes. The result
+	// goes to handleReplicationStopped.
 	stopReplication struct {
 		key replicationKey
-		// urgent is false if the replication is merely idle.
+		// urgent means not to wait for connections that are still being opened. It is false if the
+		// replication is only stopped because it is idle.
 		urgent bool
 	}
 	// callReplicator passes operations to a replicator. handleReplicatorAnswer is the answer.
@@ -1030,13 +1107,14 @@ type (
 		key     replicationKey
 		changes []streamChange
 	}
-	// cancelWaiting fails the calls that wait for the replication to connect.
+	// cancelWaiting tells a replication to fail the calls that it has queued until its connections
+	// are up.
 	cancelWaiting struct {
 		key    replicationKey
 		reason error
 	}
-	// reconnect replaces a replication's connections because they are outdated, or busy with an
-	// older epoch for too long.
+	// reconnect closes a replication's connections and opens new ones. It is used when their settings
+	// are outdated, and when their unfinished operations have held up a Prepare for too long.
 	reconnect struct{ key replicationKey }
 	// disconnect closes a replication's connections, if they are up, and fails its calls.
 	disconnect struct {
@@ -1049,10 +1127,12 @@ type (
 		key  replicationKey
 		role string
 	}
-	// fenceTakeover and fenceReplication reopen the consumer connection. The result of
-	// fenceTakeover goes to handleTakeoverFenced, and that of fenceReplication to the caller.
-	// byName means that the replication isn't running, so a connection is opened directly under its
-	// name.
+	// fenceTakeover and fenceReplication reopen a replication's consumer connection, so that the
+	// engine ends all its streams. fenceTakeover cleans up after a failed takeover, and its result
+	// goes to handleTakeoverFenced. fenceReplication serves a call of [Manager.Fence].
+	//
+	// byName is set if the replication isn't running. The manager then briefly opens a connection of
+	// its own with the replication's name, which has the same effect.
 	fenceTakeover struct {
 		key    replicationKey
 		after  uint64
@@ -1063,8 +1143,8 @@ type (
 		key    replicationKey
 		byName bool
 	}
-	// nukeForeign ends every replication into this node's engine that is not listed in ours.
-	// handleForeignNuked is the answer.
+	// nukeForeign closes the replication connections that other processes have to this node's engine.
+	// It spares our own, whose names it lists. The result goes to handleForeignNuked.
 	nukeForeign struct{ ours []string }
 	// findRival asks a node whether it has a connection with the replication's name.
 	// handleRivalCheck is the answer.
@@ -1072,13 +1152,14 @@ type (
 		key  replicationKey
 		node string
 	}
-	// askProducer asks whether a producer admits clients. handleProducerAnswer is the answer.
+	// askProducer asks a producer whether it has enabled client traffic. The result goes to
+	// handleProducerAnswer.
 	askProducer struct {
 		id  callID
 		key replicationKey
 	}
-	// nukeStale ends the connections that an earlier manager has left in the consumer's engine.
-	// handleStaleNuked is the answer.
+	// nukeStale closes the replication connections that an earlier manager has left open in this
+	// node's engine. The result goes to handleStaleNuked.
 	nukeStale struct{}
 	// answerManager answers a request.
 	answerManager struct {

@@ -14,8 +14,9 @@ import (
 const (
 	// managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
 	managerTickEvery = 250 * time.Millisecond
-	// restingTickEvery is the tick interval of an idle manager, which only checks addresses. These
-	// ticks are aligned to whole seconds, so that the managers of all buckets share a wake-up.
+	// restingTickEvery is the tick interval while the manager is idle. Such a tick only checks
+	// whether a producer's address has changed. The ticks fall on whole seconds, so that the program
+	// wakes up once for the managers of all buckets.
 	restingTickEvery = time.Second
 )
 
@@ -34,7 +35,8 @@ type managerProcess struct {
 	log          *slog.Logger
 
 	tick actors.Timer
-	// resting is the machine's status while it is idle, and otherwise nil.
+	// resting is non-nil while the state machine is idle and needs no ticks. It caches the machine's
+	// status, which can't change during that time.
 	resting *Status
 }
 
@@ -49,7 +51,8 @@ type (
 	managerTick   struct{}
 )
 
-// outcome is the continuation of background work. It runs in the process's mailbox.
+// outcome is a message that a background goroutine sends to the process when it has finished. The
+// process calls the function, which can therefore safely update the process's state.
 type outcome func(now time.Time)
 
 func newManagerProcess(opts Options, replications *actors.PID, metrics *metrics, traffic *traffic) *managerProcess {
@@ -75,7 +78,8 @@ func (p *managerProcess) Init(c *actors.Context) error {
 	return nil
 }
 
-// wake must be called before anything that may change the machine.
+// wake ends the idle mode: it drops the cached status and returns to the normal tick interval. It
+// must be called before anything that may change the state machine.
 func (p *managerProcess) wake(c *actors.Context) {
 	if p.resting != nil {
 		p.resting = nil
@@ -84,7 +88,8 @@ func (p *managerProcess) wake(c *actors.Context) {
 	}
 }
 
-// handleTick advances the machine's time, unless it is idle, and schedules the next tick.
+// handleTick runs the state machine's periodic work and schedules the next tick. While the machine
+// is idle, it only checks for changed addresses, and ticks are less frequent.
 func (p *managerProcess) handleTick(c *actors.Context, now time.Time) {
 	if changed := p.checkAddresses(); changed || p.resting == nil {
 		p.resting = nil
@@ -163,9 +168,10 @@ func (p *managerProcess) checkAddresses() (changed bool) {
 	return changed
 }
 
-// replicationEvent handles an event of a replication. The event of a crash arrives after the
-// answers to the calls that failed in that crash. Events of a replication that has been replaced
-// are ignored.
+// replicationEvent passes an event from a replication, such as a crash, to the state machine. It
+// ignores the event if the processes that sent it have since been stopped or replaced.
+//
+// When a crash fails some calls, their replies arrive before the crash event.
 func (p *managerProcess) replicationEvent(m replicationEvent, now time.Time) {
 	key := keyOf(m.env.replication)
 	if r, ok := p.running[key]; !ok || r.env != m.env {
@@ -205,8 +211,9 @@ func wrapFence(err error) error {
 	return fmt.Errorf("fence: %w", err)
 }
 
-// replyOf extracts a replicator's answer from msg. If the replicator died without answering, the
-// outcome of the call is unknown.
+// replyOf returns a replicator's reply to a call. If there is none, for example because the
+// replicator has died, replyOf makes up a reply with the error. That reply says that the call may
+// have reached a connection, because its outcome is unknown.
 func (p *managerProcess) replyOf(key replicationKey, msg actors.Response) streamsReply {
 	reply, ok := msg.Value.(streamsReply)
 	switch {
@@ -218,20 +225,25 @@ func (p *managerProcess) replyOf(key replicationKey, msg actors.Response) stream
 	return reply
 }
 
-// sentCall tags our calls to replicators.
+// sentCall is attached to a batch of stream operations that we send to a replicator. It comes back
+// with the reply, and identifies the batch.
 type sentCall struct {
 	id  callID
 	key replicationKey
 }
 
-// sentFence tags a fence that a replicator carries out.
+// sentFence is attached to a request that asks a replicator to reopen its consumer connection. It
+// comes back with the reply, and holds the callback for the result.
 type sentFence struct {
 	key  replicationKey
 	done func(error)
 }
 
-// fence has the replicator reopen the consumer connection, or opens it by name if the replication
-// isn't running or can't connect yet.
+// fence makes the engine end all streams of a replication's consumer connection, and passes the
+// result to the callback. Normally it asks the replicator to reopen the connection.
+//
+// byName is set if the replication isn't running or can't connect yet. fence then briefly opens a
+// connection of its own with the same name, which makes the engine close the old one.
 func (p *managerProcess) fence(c *actors.Context, key replicationKey, byName bool, msg any, done func(error)) {
 	if !byName {
 		p.request(c, key, p.engines.fenceLimit(), msg, sentFence{key, done})
@@ -305,7 +317,7 @@ func (p *managerProcess) act(c *actors.Context, e managerEffect) {
 }
 
 // answerLimit returns the timeout for a call to a replicator. It is longer than the replicator's
-// own timeout, so that the replicator can report what is stuck.
+// own timeouts, so that those expire first and we get an error that says what is stuck.
 func (p *managerProcess) answerLimit() time.Duration { return p.opts.Limits.Join + 2*answerLimit }
 
 // request calls the replicator of a running replication.
@@ -389,8 +401,8 @@ func (p *managerProcess) startReplication(c *actors.Context, key replicationKey)
 			return supervisor.StartChild(ctx, p.replications, replicationChild(env))
 		})
 		if err != nil {
-			// The replication may have started despite the error, or an earlier one may still have
-			// its name.
+			// Clean up for the next attempt. The child may have started despite the error, or the
+			// supervisor may still have an earlier child with the same ID.
 			_, _ = withTimeout(ctx, limit, func(ctx context.Context) (any, error) {
 				return nil, supervisor.TerminateChild(ctx, p.replications, env.replication.Name())
 			})
@@ -405,8 +417,9 @@ func withTimeout[T any](ctx context.Context, limit time.Duration, f func(context
 	return f(ctx)
 }
 
-// handleLaunched handles the result of a start. By then the replication may already have sent
-// events, or been stopped.
+// handleLaunched is called when the background start of a replication's supervisor has succeeded or
+// failed. The replication may have sent events before this call, and may even have been stopped
+// again.
 func (p *managerProcess) handleLaunched(c *actors.Context, env *replicationEnv, sup *actors.PID, err error, now time.Time) {
 	key := keyOf(env.replication)
 	r, ok := p.running[key]
@@ -431,8 +444,8 @@ func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey, 
 	c.Go(func(ctx context.Context) any {
 		ctx, cancel := context.WithTimeout(ctx, p.opts.Limits.ShutTime())
 		defer cancel()
-		// This timeout is longer than the connection's own deadline, so that the connection crashes
-		// first and names the vbuckets.
+		// Allow more time than the connection's own deadline for closing streams. If a close hangs, the
+		// connection then times out first, with an error that lists the vbuckets.
 		_, err := r.env.replicator.Load().Call(ctx, shutRequest{limit: limit + limit/2, urgent: urgent})
 		terminated := supervisor.TerminateChild(ctx, p.replications, r.env.replication.Name())
 		err = errors.Join(err, terminated)

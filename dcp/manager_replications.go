@@ -14,11 +14,13 @@ import (
 type replicationPhase uint8
 
 const (
-	// replicationStarting: its supervisor is starting. Calls are held.
+	// replicationStarting means that the replication's supervisor is starting. Calls are queued until
+	// it runs.
 	replicationStarting replicationPhase = iota
 	replicationConnecting
 	replicationUp
-	// replicationStopping: it is being shut down. Calls are held, in case it is needed again.
+	// replicationStopping means that the replication is shutting down. New calls are queued, and make
+	// it start again afterwards.
 	replicationStopping
 	// replicationDown: it gave up, or must stay closed for a while. It is restarted after a pause.
 	replicationDown
@@ -35,44 +37,52 @@ type replicationState struct {
 	incarnation uint64
 	lastErr     error
 	giveUps     int
-	// downSince is when the replication went down. retryAt is when to restart it, if it
-	// is still needed.
+	// downSince is when the replication entered the phase replicationDown. retryAt is when its
+	// backoff ends; it restarts then if any vbucket still needs it.
 	downSince, retryAt time.Time
-	// upAs is the last incarnation that came up, and upSince when it did.
+	// upAs is the number (incarnation) of the last pair of connections that was opened successfully,
+	// and upSince is when that happened.
 	upAs    uint64
 	upSince time.Time
-	// admits means that, since the connections came up, the producer has reported that it admits
-	// clients. asked identifies the last query to the producer; the next query is due at askAt.
+	// Lost streams are only reopened once the producer has enabled client traffic, which we ask after
+	// each reconnect. admits is true once the producer has said yes. asked is the ID of the latest
+	// query, and askAt is the earliest time for the next.
 	admits bool
 	asked  callID
 	askAt  time.Time
-	// idleSince is when the replication was first found unneeded, or zero.
+	// idleSince is when a tick first found that no vbucket needs the replication. It is zero while
+	// the replication is needed.
 	idleSince time.Time
-	// refusing means that the current connections have refused a rollback. Only they may allow it
-	// later, once the copies have been compared.
+	// refusing means that we have refused a rollback on the current connections. [Manager.RollBack]
+	// can only allow it on these same connections, so they are not closed early when idle.
 	refusing bool
-	// held are the calls and fences that wait for the replication to run. backlog counts the
-	// unanswered operations, held or sent.
+	// held and heldFences queue the stream operations and the Fence calls that arrive while the
+	// replication isn't running. backlog is the number of stream operations without a result, whether
+	// they are queued or sent.
 	held       []callReplicator
 	heldFences []callID
 	backlog    int
-	// waiting are quarantined vbuckets that are tried when the current probe is done.
+	// waiting lists the vbuckets whose streams have failed before and are due for a retry. They are
+	// retried one at a time, whenever the replication has nothing else in progress.
 	waiting []*replica
-	// disconnects counts the consecutive connections that a peer closed right after their OPEN. If
-	// there are too many, the replication is stopped and suspected is set, because another process
-	// may be using the same connection name. findingRival is set while the peer is being asked
-	// about that name. inUse counts the backoffs that followed a confirmed conflict; refused is set
-	// during such a backoff.
+	// These fields detect another process that uses our connection name, which makes the engine close
+	// our connections.
+	//
+	//   - disconnects counts the connections in a row that a node closed right after their OPEN.
+	//   - suspected is set once that has happened too often. The replication is then stopped.
+	//   - findingRival is set while we ask the node whether the name is still in use.
+	//   - refused is the error for all calls during the backoff that follows if it is in use.
+	//   - inUse counts those backoffs, so that each is longer than the last.
 	disconnects, inUse int
 	suspected          *NameInUseError
 	findingRival       bool
 	refused            error
-	// outdated means that the connections up to incarnation outdatedTo were opened before features
-	// or certificates changed.
+	// outdated means that the replication must reconnect, usually because features or certificates
+	// have changed. Connections are numbered, and those up to outdatedTo have the old settings.
 	outdated   bool
 	outdatedTo uint64
-	// redialed is the last incarnation that was replaced because the producer's address
-	// had changed.
+	// redialed is the number of the last connection that we reset because the producer's address had
+	// changed. It keeps us from resetting the same connection twice.
 	redialed uint64
 }
 
@@ -82,7 +92,8 @@ const (
 	firstReplicationRetry = time.Second
 	firstReplicaRetry     = time.Second
 	lastRetryPause        = 5 * time.Minute
-	// settledAfter is how long a replication or stream must live before its backoff is reset.
+	// settledAfter is how long a replication or stream must stay up before its earlier failures are
+	// forgotten, so that its backoff starts from the minimum again.
 	settledAfter = 30 * time.Second
 	// idleLimit is how long an unneeded replication is kept.
 	idleLimit = 30 * time.Second
@@ -93,8 +104,9 @@ func (s *replicationState) isRunning() bool {
 	return s != nil && (s.phase == replicationConnecting || s.phase == replicationUp)
 }
 
-// replicationFor returns the replication for a wanted stream, and starts it if it doesn't exist and
-// there is room. A replication that is down still waits for its backoff.
+// replicationFor returns the replication with the given key. If there is none, it starts one, or
+// returns nil if Limits.Links has been reached. It doesn't restart a replication that is waiting
+// out its backoff.
 func (m *managerMachine) replicationFor(key replicationKey) *replicationState {
 	s, ok := m.replications[key]
 	if !ok && len(m.replications) < m.limits.Links {
@@ -135,7 +147,7 @@ func (m *managerMachine) handleReplicationStarted(key replicationKey) {
 	}
 }
 
-// releaseHeld sends the calls that were waiting for the replication to run.
+// releaseHeld sends a replication the calls that were queued while it wasn't running.
 func (m *managerMachine) releaseHeld(s *replicationState) {
 	for _, call := range s.held {
 		m.emit(call)
@@ -146,8 +158,10 @@ func (m *managerMachine) releaseHeld(s *replicationState) {
 	s.held, s.heldFences = nil, nil
 }
 
-// replicationAt looks up the replication for a connection event, and returns nil if the event is
-// outdated. During the planned stop, it stops the replication and returns nil.
+// replicationAt returns the replication that should handle an event from its connections, or nil if
+// the event should be ignored. That is the case if the connections have been replaced since, or the
+// replication is stopping or down. If the manager is shutting down, replicationAt stops the
+// replication and also returns nil.
 func (m *managerMachine) replicationAt(key replicationKey, incarnation uint64) *replicationState {
 	s, ok := m.replications[key]
 	if !ok || incarnation < s.incarnation || s.phase == replicationStopping || s.phase == replicationDown {
@@ -160,8 +174,8 @@ func (m *managerMachine) replicationAt(key replicationKey, incarnation uint64) *
 	return s
 }
 
-// replicationIsUp starts to restore the streams lost in the last crash, beginning with those that
-// didn't cause it.
+// replicationIsUp is called when both connections of a replication have opened. It starts to reopen
+// the streams that were lost in the last crash. Streams suspected of causing the crash come last.
 func (m *managerMachine) replicationIsUp(key replicationKey, incarnation uint64, now time.Time) {
 	s := m.replicationAt(key, incarnation)
 	if s == nil {
@@ -185,8 +199,9 @@ func (m *managerMachine) replicationIsUp(key replicationKey, incarnation uint64,
 	m.reconcile(now)
 }
 
-// handleReplicationCrashed forgets the replication's streams and quarantines the vbuckets that the
-// reason names.
+// handleReplicationCrashed is called when a replication's connections have crashed. It marks all
+// their streams as lost. The vbuckets that the error blames for the crash are set aside, to be
+// retried later and one at a time.
 func (m *managerMachine) handleReplicationCrashed(key replicationKey, incarnation uint64, reason error, named []uint16, now time.Time) {
 	s := m.replicationAt(key, incarnation)
 	if s == nil {
@@ -233,9 +248,9 @@ func (m *managerMachine) handleReplicationGone(key replicationKey, reason error,
 	}
 }
 
-// causeOf returns why a replication ended or its replicator doesn't answer. When a replication
-// gives up, its processes exit with the uninformative reason "shutdown"; the real cause is the last
-// crash of the connections.
+// causeOf returns the most useful error for a replication that has exited or doesn't reply. When
+// its supervisor gives up after repeated crashes, the processes only exit with the reason
+// "shutdown". causeOf then returns the error of the last crash instead.
 func (m *managerMachine) causeOf(key replicationKey, reason error) error {
 	if s, ok := m.replications[key]; ok && s.lastErr != nil && (isPlannedExit(reason) || errors.Is(reason, actors.NoProcess)) {
 		reason = s.lastErr
@@ -249,7 +264,8 @@ func isPlannedExit(err error) bool {
 	return (errors.Is(err, actors.Shutdown) || errors.Is(err, actors.Normal)) && !hasErrorType[*actors.PanicError](err)
 }
 
-// stopReplication stops a running replication. Its replicator answers the calls in progress.
+// stopReplication begins to stop a running replication. Calls that were already sent to it need no
+// handling here, because its replicator process replies to them.
 func (m *managerMachine) stopReplication(s *replicationState) {
 	s.phase = replicationStopping
 	m.handleRebuilt(s.key)
@@ -283,14 +299,15 @@ func (m *managerMachine) handleReplicationStopped(key replicationKey, err error,
 	}
 }
 
-// releaseWaiting fails or redirects the calls and fences that are waiting for a replication that
-// won't run soon.
+// releaseWaiting empties the queues of a replication that won't run soon. Stream operations fail
+// with err. Fence calls are carried out over a separate connection.
 func (m *managerMachine) releaseWaiting(s *replicationState, err error, now time.Time) {
 	m.fenceByName(s)
 	m.failHeld(s, err, now)
 }
 
-// failHeld fails the calls that were waiting for a replication. No engine has seen them.
+// failHeld fails the stream operations that were queued while the replication wasn't running. They
+// never reached an engine, so they have had no effect.
 func (m *managerMachine) failHeld(s *replicationState, err error, now time.Time) {
 	held := s.held
 	s.held = nil
@@ -299,7 +316,9 @@ func (m *managerMachine) failHeld(s *replicationState, err error, now time.Time)
 	}
 }
 
-// fenceByName carries out the waiting fences without the replication.
+// fenceByName carries out the Fence calls that are queued for a replication that isn't running. For
+// each, the manager opens a connection with the replication's name, which makes the engine close
+// any old one.
 func (m *managerMachine) fenceByName(s *replicationState) {
 	for _, id := range s.heldFences {
 		m.emit(fenceReplication{call: id, key: s.key, byName: true})
@@ -307,8 +326,9 @@ func (m *managerMachine) fenceByName(s *replicationState) {
 	s.heldFences = nil
 }
 
-// tick restarts replications and probes quarantined vbuckets whose backoff has elapsed, and stops
-// unneeded replications.
+// tick does the manager's periodic work. It restarts failed replications and retries failed streams
+// once their backoff has elapsed. It also stops replications that no vbucket has needed for a
+// while.
 func (m *managerMachine) tick(now time.Time) {
 	if m.stop.asked {
 		return
@@ -328,7 +348,8 @@ func (m *managerMachine) tick(now time.Time) {
 		case s.canRestart(now) && needed:
 			m.startReplication(s)
 		case s.phase == replicationDown && now.Sub(s.retryAt) >= idleLimit:
-			// The entry was kept until now to remember the length of the backoff.
+			// Nothing has needed this failed replication for a while. Its entry was only kept so that a
+			// new failure would get a longer backoff.
 			delete(m.replications, s.key)
 		case needed:
 			s.idleSince = time.Time{}
@@ -344,8 +365,8 @@ func (m *managerMachine) tick(now time.Time) {
 	m.expirePrepares(now)
 }
 
-// atRest reports whether further ticks would do nothing until the next event. It must be called
-// right after a tick.
+// atRest reports whether the machine has no retry, timeout or other work pending, so that it needs
+// no ticks until the next event. The result is only valid right after a tick.
 func (m *managerMachine) atRest() bool {
 	for _, s := range m.replications {
 		if s.phase != replicationUp || s.outdated || s.giveUps+s.inUse > 0 || !s.idleSince.IsZero() {
@@ -355,20 +376,22 @@ func (m *managerMachine) atRest() bool {
 	return len(m.out)+len(m.lost)+len(m.prepares)+len(m.sent) == 0
 }
 
-// canRestart reports whether a replication that is down may be restarted.
+// canRestart reports whether a failed replication's backoff has elapsed. It returns false while we
+// suspect that another process is using the replication's connection name.
 func (s *replicationState) canRestart(now time.Time) bool {
 	return s.phase == replicationDown && s.suspected == nil && !now.Before(s.retryAt)
 }
 
-// shortenBackoff cuts the backoff of a failed replication to one second, because a caller is
-// waiting. Longer backoffs only apply to the manager's own attempts.
+// shortenBackoff lets a failed replication restart one second after it went down, because a caller
+// is waiting for it. The full backoff only applies when the manager retries on its own.
 func (s *replicationState) shortenBackoff() {
 	if soon := s.downSince.Add(firstReplicationRetry); s.phase == replicationDown && s.suspected == nil && soon.Before(s.retryAt) {
 		s.retryAt = soon
 	}
 }
 
-// wake restarts a replication if it is needed and its backoff has elapsed.
+// wake restarts a failed replication if its backoff has elapsed and a vbucket or a queued call
+// needs it.
 func (m *managerMachine) wake(s *replicationState, now time.Time) {
 	if s.canRestart(now) && (s.backlog > 0 || m.neededReplications()[s.key]) {
 		m.startReplication(s)
@@ -381,8 +404,11 @@ func (m *managerMachine) neededReplications() map[replicationKey]bool {
 	return m.replicationsOf(func(*replica) bool { return true })
 }
 
-// replicationsOf returns the replications that the vbuckets selected by include use or will use,
-// and those with a takeover to fence. Usually every replication qualifies, so the search ends
+// replicationsOf returns the replications that carry, or are about to carry, the stream of a
+// vbucket that matches the filter. It always includes replications on which a failed takeover has
+// yet to be ended.
+//
+// The scan of the vbuckets stops once every replication is in the result, which usually happens
 // early.
 func (m *managerMachine) replicationsOf(include func(*replica) bool) map[replicationKey]bool {
 	found := make(map[replicationKey]bool, len(m.replications))
@@ -416,8 +442,9 @@ func (m *managerMachine) replicationsOf(include func(*replica) bool) map[replica
 	return found
 }
 
-// stopIdleReplications stops unneeded replications without waiting for idleLimit, unless a rollback
-// may still be allowed on them.
+// stopIdleReplications stops the replications that no vbucket needs, without the usual wait of
+// idleLimit. It spares those on which a rollback was refused, because [Manager.RollBack] only works
+// over the same connections.
 func (m *managerMachine) stopIdleReplications() {
 	reasons := m.neededReplications()
 	for _, s := range m.sortedReplications() {
@@ -464,7 +491,8 @@ func (m *managerMachine) shut(id callID, now time.Time) {
 	m.answerShut()
 }
 
-// replicationShut handles the end of one replication during the planned stop.
+// replicationShut records that one replication has ended during [Manager.Shut]. After the last one,
+// Shut gets its reply.
 func (m *managerMachine) replicationShut(err error) {
 	m.stop.errs = append(m.stop.errs, err)
 	m.answerShut()
@@ -490,16 +518,17 @@ func (m *managerMachine) refresh(id callID) {
 	for _, s := range m.replications {
 		s.outdated, s.outdatedTo = true, s.incarnation
 		if s.phase != replicationUp {
-			// An attempt in progress may have begun before the change.
+			// The replication may be connecting with the old settings right now, so treat its next
+			// connections as outdated too.
 			s.outdatedTo++
 		}
 	}
 	m.answer(id, nil)
 }
 
-// rebuildOutdated replaces the connections of one outdated replication that has no operation in
-// progress. The next replication only follows once the new connections are up, so a bad certificate
-// breaks only one replication.
+// rebuildOutdated makes one replication reconnect if its settings, such as certificates, are
+// outdated. It picks one that has no operation in progress. No other replication reconnects until
+// that one is up again, so a bad certificate breaks only one.
 func (m *managerMachine) rebuildOutdated() {
 	if m.rebuilding != (replicationKey{}) || len(m.prepares) > 0 {
 		return
@@ -520,7 +549,8 @@ func (m *managerMachine) rebuildOutdated() {
 	}
 }
 
-// handleRebuilt records that a replication's connections are no longer being replaced.
+// handleRebuilt lets rebuildOutdated move on to the next replication if it was waiting for this
+// one, which has now reconnected or ended.
 func (m *managerMachine) handleRebuilt(key replicationKey) {
 	if m.rebuilding == key {
 		m.rebuilding = replicationKey{}
@@ -536,8 +566,8 @@ func (m *managerMachine) handleAddressChanged(key replicationKey) {
 	}
 }
 
-// forEachWithNode calls f for each replication that involves node, and passes the
-// node's role in it.
+// forEachWithNode calls f for each replication in which the given node takes part. It tells f
+// whether the node is the consumer or the producer.
 func (m *managerMachine) forEachWithNode(node string, f func(s *replicationState, role string)) {
 	for _, s := range m.sortedReplications() {
 		switch node {
@@ -549,7 +579,8 @@ func (m *managerMachine) forEachWithNode(node string, f func(s *replicationState
 	}
 }
 
-// handleSilentNode closes the connections with a node that no longer answers.
+// handleSilentNode handles [Manager.Silent]. It disconnects every replication to or from a node
+// that has stopped responding.
 func (m *managerMachine) handleSilentNode(node string, reason error) {
 	m.forEachWithNode(node, func(s *replicationState, role string) {
 		if s.isRunning() {
@@ -558,8 +589,9 @@ func (m *managerMachine) handleSilentNode(node string, reason error) {
 	})
 }
 
-// handleNodeReturn retries the work that was waiting for a node that can be reached again. Vbuckets
-// that crashed a connection stay quarantined, but are tried soon.
+// handleNodeReturn is called when a node is reachable again. It cuts short the backoff of the
+// replications and streams that involve the node. Streams that have failed before are still retried
+// one at a time.
 func (m *managerMachine) handleNodeReturn(node string, now time.Time) {
 	if m.stop.asked {
 		return
@@ -582,13 +614,16 @@ func (m *managerMachine) handleNodeReturn(node string, now time.Time) {
 }
 
 const (
-	// existsRetry is the pause before trying again when the engine says that it already
-	// has the stream.
+	// existsRetry is how long to wait before repeating an ADD_STREAM that the engine has refused
+	// because it already has a stream for the vbucket.
 	existsRetry = 250 * time.Millisecond
-	// If a peer closes a connection within disconnectedWithin of its OPEN, another connection may
-	// have taken its name. After nameInUseDisconnects such disconnects in a row, we wait for
-	// rivalPause and then ask the peer whether the name is in use. By then the engine has forgotten
-	// our own connections, and any rival has reconnected.
+	// These constants detect another process that uses our connection name. An engine closes a
+	// connection when a new one takes its name, so a connection that is closed within
+	// disconnectedWithin of its OPEN is suspicious.
+	//
+	// After nameInUseDisconnects such connections in a row, we stop, wait for rivalPause, and ask the
+	// engine whether the name is in use. The pause gives the engine time to forget our connections,
+	// and the other process time to reconnect.
 	disconnectedWithin   = time.Second
 	nameInUseDisconnects = 3
 	rivalPause           = time.Second
@@ -596,7 +631,8 @@ const (
 	firstInUseRetry = time.Minute
 )
 
-// foreignSearch records the last search for connections that are not ours.
+// foreignSearch is the state of the search for other processes' replication connections to the
+// engine: whether a search is running, and when the last one began.
 type foreignSearch struct {
 	asked bool
 	last  time.Time
@@ -609,9 +645,10 @@ func existsAlready(err error) bool {
 	return errors.As(err, &refused) && refused.Op == mcbp.OpDCPAddStream && refused.Status == mcbp.StatusKeyExists
 }
 
-// retryExisting schedules the next attempt after an engine has refused an add because the stream
-// already exists. That stream may be left over from an earlier connection and about to end. If it
-// outlasts Limits.Close, the connection that holds it is found and disconnected.
+// retryExisting is called when an engine has refused an ADD_STREAM because it already has a stream
+// for the vbucket. That stream may be left over from an earlier connection and about to end, so at
+// first we just retry. If the stream is still there after Limits.Close, or the vbucket has failed
+// before, we look for other processes' connections and close them.
 func (m *managerMachine) retryExisting(r *replica, now time.Time) {
 	if r.exists.IsZero() {
 		r.exists = now
@@ -624,7 +661,8 @@ func (m *managerMachine) retryExisting(r *replica, now time.Time) {
 	m.searchForeign(now)
 }
 
-// searchForeign looks for connections that are not ours and ends them.
+// searchForeign starts a search for replication connections that other processes have to the
+// engine, and closes those it finds. It does nothing if a search is already running.
 func (m *managerMachine) searchForeign(now time.Time) {
 	if m.foreignSearch.asked {
 		return
@@ -639,9 +677,12 @@ func (m *managerMachine) searchForeign(now time.Time) {
 	m.emit(nukeForeign{ours: ours})
 }
 
-// handleForeignNuked handles the outcome of a nukeForeign. If no foreign connection was found, one
-// of our own must hold the stream, and that connection is replaced once it has no operation in
-// progress. Either way, the vbucket is tried again.
+// handleForeignNuked handles the result of closing other processes' connections, which we did
+// because the engine claimed to have some vbuckets' streams already. It schedules a retry for those
+// vbuckets.
+//
+// If there were no such connections, one of our own must have the stream. The vbucket's replication
+// is then marked to reconnect once it has no operation in progress.
 func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time) {
 	m.foreignSearch.asked = false
 	for _, r := range m.sortedReplicas() {
@@ -662,10 +703,13 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 	m.rebuildOutdated()
 }
 
-// countDisconnect notices when a peer closes the replication's connections as soon as they are
-// open. An engine does that when somebody else opens a connection with the same name, and two
-// managers that keep doing this to each other replicate nothing. But a restarting engine does it
-// too. So the replication is stopped, and the peer is asked whether the name is still in use.
+// countDisconnect detects another process that uses our connection name. An engine closes a
+// connection when a new one takes its name, so two managers can keep disconnecting each other and
+// replicate nothing.
+//
+// It counts the connections in a row that a node has closed right after they opened, and stops the
+// replication if there are too many. A restarting engine causes the same symptom, so tick later
+// asks the node whether the name really is in use.
 func (m *managerMachine) countDisconnect(s *replicationState, reason error, now time.Time) {
 	if s.upAs != s.incarnation || !errors.Is(reason, ErrSocketClosed) || now.Sub(s.upSince) >= disconnectedWithin {
 		s.disconnects = 0
@@ -685,9 +729,11 @@ func (m *managerMachine) countDisconnect(s *replicationState, reason error, now 
 	m.stopReplication(s)
 }
 
-// handleRivalCheck handles the result of a findRival. found means that the peer has a connection
-// with the replication's name although we have none, in which case the replication stays down for a
-// long time. Otherwise it restarts: at once the first time, and later after a backoff.
+// handleRivalCheck handles a node's reply to the question whether our connection name is in use.
+// The replication is stopped, so a connection with that name must belong to another process.
+//
+// If there is one, the replication stays down for at least firstInUseRetry. Otherwise it restarts:
+// almost at once the first time, and after a growing backoff if this recurs.
 func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || !s.findingRival {
@@ -696,7 +742,8 @@ func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now ti
 	used := s.suspected
 	s.suspected, s.findingRival = nil, false
 	if !found {
-		// Two managers that stopped together must not restart together.
+		// Add jitter. If two managers are competing for the name, both have stopped at the same time,
+		// and they must not restart at the same time too.
 		s.retryAt = now.Add(m.pause(s.giveUps, firstReplicationRetry) - rivalPause + m.jitter(rivalPause))
 		s.giveUps++
 		if len(s.held) > 0 {

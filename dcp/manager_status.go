@@ -16,22 +16,25 @@ type Status struct {
 	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A
 	// vbucket is quarantined if it crashed a connection or its stream could not be restored.
 	KeptApart map[uint16]time.Time
-	// Held lists the vbuckets whose streams are not restored because the copy would have to roll
-	// back. Each value is the seqno that the copy would roll back to. See [RollbackRefused].
+	// Held lists the vbuckets whose lost streams the manager doesn't reopen, because the producer has
+	// asked the local copy to roll back. Each value is the seqno to which it would roll back. See
+	// [RollbackRefused].
 	Held map[uint16]uint64
-	// Orphaned lists the vbuckets whose desired stream is missing and has to be reopened by the
-	// vbucket's owner, sorted. See [Manager.Apply].
+	// Orphaned lists the vbuckets that have lost their stream while an operation, such as a move,
+	// owns them. The manager leaves it to that operation to reopen the stream; see [Manager.Apply].
+	// The list is sorted.
 	Orphaned []uint16
 	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the
 	// node's engine is alive, even if it is otherwise unreachable: idle connections carry a NOOP
 	// about every second. A node is listed as long as it has a replication and has been heard from.
 	// The times never decrease.
 	Heard map[string]time.Time
-	// StreamRequests counts the streams that the manager has begun to open or restore, successfully
-	// or not. As long as the count is unchanged, no copy has switched to a new stream.
+	// StreamRequests counts the manager's attempts to open or reopen a stream, whether or not they
+	// succeeded. If two snapshots have the same count, no copy has been given a new stream in
+	// between.
 	StreamRequests uint64
-	// VBucketRequests is like StreamRequests, but counts each vbucket separately. A vbucket is left
-	// out while one of its requests is unanswered.
+	// VBucketRequests breaks StreamRequests down by vbucket. A vbucket is left out while an attempt
+	// to open its stream is in progress.
 	VBucketRequests map[uint16]uint64 `json:"-"`
 }
 
@@ -96,8 +99,9 @@ func (m *managerMachine) status() Status {
 	return status
 }
 
-// awaitsCrashEvent reports whether a failed call has revealed a crash. The event that follows sets
-// lastErr, and ends the streams.
+// awaitsCrashEvent reports whether a failed call has shown that the connections have crashed, but
+// the crash event has not arrived yet. Until that event, lastErr is nil and the dead streams are
+// still recorded as open.
 func (s *replicationState) awaitsCrashEvent() bool {
 	return s.phase == replicationConnecting && s.upAs != 0 && s.lastErr == nil
 }

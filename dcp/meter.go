@@ -115,8 +115,9 @@ func (r *replicationMeter) recordLoss(state meterState) {
 	clear(r.began)
 }
 
-// enter changes the state. A replication that gave up stays down until it is started again, even if
-// its processes are still restarting.
+// enter sets the state that the metrics report, unless that state is meterDown. A replication that
+// has given up counts as down until the manager starts it again, even if its old processes still
+// report changes.
 func (r *replicationMeter) enter(state meterState) {
 	if r.state != meterDown {
 		r.state = state
@@ -148,8 +149,9 @@ func (r *replicationMeter) recordTransition(now time.Time, vb uint16, from, to s
 	}
 }
 
-// recordStreamEnd counts the STREAM_END f, which may be malformed. The argument of identifies the
-// stream that ended; see vbucket.endOf.
+// recordStreamEnd counts a STREAM_END frame, which may be malformed. It is counted under its reason
+// and under the given label, which is the state of the stream that ended, as returned by
+// vbucket.endOf.
 func (r *replicationMeter) recordStreamEnd(f mcbp.Frame, of string) {
 	status := wordOther
 	if extras := f.Extras(); len(extras) == 4 {

@@ -54,24 +54,34 @@ var (
 	}
 )
 
-// metrics holds the counters of one manager. It outlives the manager's process. Lock order:
-// registering, the collector's two locks, mu, then a replicationMeter's or the traffic's.
+// metrics holds the counters of one manager. They survive a restart of the manager's process.
+//
+// Locks must be acquired in this order:
+//
+//  1. metrics.registering
+//  2. collector.changing
+//  3. collector.mu
+//  4. metrics.mu
+//  5. replicationMeter.mu or traffic.mu
 type metrics struct {
 	registerer       prometheus.Registerer
 	bucket, consumer string
 	traffic          *traffic
 
-	// registering is held while calling the registerer. processes is the number of running
-	// processes of this manager.
+	// The mutex registering is held during calls to the Prometheus registerer. The field processes
+	// counts this manager's running processes: the metrics stay registered until the last one has
+	// ended.
 	registering sync.Mutex
 	processes   int
 	collector   *collector
 
 	mu           sync.Mutex
 	replications map[replicationKey]*replicationMeter
-	// expected are the producers that should have a replication.
+	// expected lists the producers passed to [Manager.Expect]. Each is reported as down if it has no
+	// replication.
 	expected []string
-	// setup keeps the stream setup times of replications that no longer exist.
+	// setup is the histogram of how long streams took to open, summed over the replications that no
+	// longer exist. Keeping it means that the exported totals never decrease.
 	setup durations
 	// unregistered is closed when the last process has ended and the metrics are unregistered.
 	unregistered chan struct{}
@@ -183,8 +193,9 @@ type collector struct {
 	members map[*metrics]struct{}
 }
 
-// maxAttempts limits the retries when the registered collector has just lost its last member. Such
-// a collector is about to be unregistered, unless the registerer is broken.
+// maxAttempts limits the retries in addToCollector. It has to retry when it finds a registered
+// collector that the last manager has just left. That collector is about to be unregistered, so
+// only a broken registerer reaches the limit.
 const maxAttempts = 1000
 
 // addToCollector adds m to the registerer's collector, registering one if necessary.
@@ -222,9 +233,12 @@ func (c *collector) add(m *metrics) bool {
 	return true
 }
 
-// remove removes m, and unregisters the collector if m was its last member. It holds c.changing
-// throughout: registerers identify a collector by its descriptions, so a late Unregister would
-// remove the collector's successor.
+// remove removes a manager's metrics from the collector, and unregisters the collector if no
+// manager is left.
+//
+// It holds c.changing until then, so that other managers wait before they register a new collector.
+// A registerer identifies collectors by their metric descriptions, so a late Unregister would
+// remove that new one instead.
 func (c *collector) remove(m *metrics) {
 	c.changing.Lock()
 	defer c.changing.Unlock()
@@ -256,7 +270,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	s.emit(out)
 }
 
-// scrape adds up the counters of all managers, because several may use the same labels.
+// scrape accumulates the values for one Prometheus scrape. Several managers may report a metric
+// with the same labels, so their values are added up here before they are exported.
 type scrape struct {
 	values map[seriesKey]float64
 	pairs  map[pairKey]pairUp

@@ -12,40 +12,51 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// oldTTLFilter keeps new copies from applying a maximum TTL that a collection no longer has.
+// oldTTLFilter keeps a new replica from expiring documents under a maximum TTL that their
+// collection no longer has.
 //
-// Engines apply the limit to replicated documents too. A backfill has the creation of a collection
-// and its last modification, but none in between, so the documents before that modification would
-// get the limit that the collection was created with. The filter therefore exempts the collection
-// in its creation event, and the modification restores the real limit. If the limit is unchanged,
-// no modification need follow, so the event must stay as it is. Writing the current limit into the
-// event would shorten the lives of documents that are older than that limit.
+// Engines apply a collection's maximum TTL to replicated documents too. A backfill contains the
+// event that created the collection and the last event that modified it, but none in between. So
+// all documents before that last event would get the collection's original limit.
+//
+// If the limit has changed since the creation, the filter therefore rewrites the creation event to
+// say "no limit". The modification event later sets the real limit. Writing the current limit
+// instead would be wrong, because it would shorten the lives of documents written before it was
+// set. If the limit is unchanged, the event is left alone, because there may be no modification
+// event to set the limit again.
 //
 // Only the goroutine that reads from the producer uses the filter.
 type oldTTLFilter struct {
 	env *replicationEnv
-	// received returns how many bytes the relay has read from the producer.
+	// received returns how many bytes of DCP traffic have been read from the producer so far.
 	received func() uint64
-	// producer is connected when the first collection arrives.
+	// producer is a separate connection to the producer, for reading its current limits. It is opened
+	// when the first collection needs to be checked.
 	producer *kv.Client
 
-	// current is the uid of the producer's manifest. It was read after checked bytes had been
-	// received, and so after the producer had taken their snapshots.
+	// current is the uid of the producer's collections manifest, and checked is how many bytes of DCP
+	// traffic had been received when we asked for it. The uid is thus at least as new as any snapshot
+	// in those bytes, and need not be read again until more arrive.
 	current, checked uint64
-	// limits are those of the manifest with this uid, by collection. All vbuckets share them,
-	// because reading them takes long if there are many collections.
+	// limits caches each collection's maximum TTL, and uid identifies the manifest that they come
+	// from. One cache serves all vbuckets, because reading the limits is slow if there are many
+	// collections.
 	uid    uint64
 	limits map[uint32]collectionTTL
 }
 
-// collectionTTL is a collection's own limit. The zero value means the bucket's.
+// collectionTTL is a collection's maximum TTL. The zero value means that the collection has none of
+// its own, so the bucket's applies.
 type collectionTTL struct {
 	isSet   bool
 	seconds uint32
 }
 
-// apply changes f in place if it creates a collection whose limit has changed since. It leaves
-// packed events alone, because a stream with those has no modifications.
+// apply checks a SYSTEM_EVENT. If the event creates a collection whose maximum TTL has changed
+// since, apply removes the limit from the frame, in place.
+//
+// It only handles events encoded with FlatBuffers. A stream that uses the packed encoding has no
+// modification events, so nothing would set the real limit afterwards.
 func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 	event, err := mcbp.ParseSystemEvent(f)
 	if err != nil {
@@ -67,8 +78,9 @@ func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 	return nil
 }
 
-// refresh brings t.limits up to date. They lack the collection if it has been dropped, or if the
-// vbucket has been deleted.
+// refresh updates t.limits from the producer, unless the cache is current and has the given
+// collection. The collection may still be missing afterwards, if it has been dropped or the vbucket
+// has been deleted.
 func (t *oldTTLFilter) refresh(ctx context.Context, vb uint16, collection uint32) error {
 	if t.producer == nil {
 		endpoint, err := endpointOf(t.env.endpoints, t.env.replication.Producer, t.env.limits)
@@ -90,7 +102,8 @@ func (t *oldTTLFilter) refresh(ctx context.Context, vb uint16, collection uint32
 	return t.readLimits(ctx, vb)
 }
 
-// readCurrent asks for the ID of the default scope, which is the cheapest way to learn the uid.
+// readCurrent updates t.current, the uid of the producer's collections manifest. The cheapest way
+// to get it is to ask for the ID of the default scope, because the reply includes the uid.
 func (t *oldTTLFilter) readCurrent(ctx context.Context) error {
 	received := t.received()
 	if received == t.checked {
@@ -108,7 +121,9 @@ func (t *oldTTLFilter) readCurrent(ctx context.Context) error {
 	return nil
 }
 
-// readLimits asks the vbucket, because an engine may lose the bucket's manifest in a restart.
+// readLimits reads the maximum TTL of every collection from the producer into t.limits. It uses one
+// vbucket's statistics rather than the bucket's manifest, because an engine may lose that manifest
+// in a restart.
 func (t *oldTTLFilter) readLimits(ctx context.Context, vb uint16) error {
 	var uid uint64
 	var malformed error

@@ -14,9 +14,12 @@ const maxOutstanding = 32768
 // the answer can't match a new request.
 const opaqueCooldown = 60 * time.Second
 
-// opaqueTable issues our opaques, which have the hexadecimal form ff nnnn ff, and remembers the
-// request for each. Stream opaques are small counters that engines write in their native byte
-// order. With 0xff at both ends, our opaques can't collide with them in either byte order.
+// opaqueTable issues the opaques for the requests that we send to the engines ourselves, and
+// remembers which request each belongs to.
+//
+// They must not collide with the opaques of streams, which are small counters in the engine's
+// native byte order. So ours consist of a 16-bit counter between two 0xff bytes, which is not a
+// small number in either byte order.
 type opaqueTable[R any] struct {
 	last        uint16
 	wrapped     bool
@@ -65,8 +68,8 @@ func (t *opaqueTable[R]) issue(request R, now time.Time) (mcbp.Opaque, bool) {
 	}
 }
 
-// hasRoom reports whether n opaques can be issued now. It must be cheap, because many operations
-// may call it while no opaque is free.
+// hasRoom reports whether n opaques can be issued now. It must be fast, because when opaques run
+// out, many waiting operations may keep calling it.
 func (t *opaqueTable[R]) hasRoom(n int, now time.Time) bool {
 	t.wake(now)
 	return len(t.outstanding)+n <= maxOutstanding && len(t.outstanding)+len(t.coolingDown)+n <= 1<<16

@@ -30,9 +30,10 @@ type Options struct {
 	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses the
 	// replication with the number vb mod Connections. The default is 1.
 	Connections int
-	// RequireTraffic makes a replication wait until both of its nodes have enabled traffic for the
-	// bucket. A restarted engine then neither sends nor confirms changes before you have compared
-	// its copies with the others. Call [Manager.Returned] once you have enabled its traffic.
+	// RequireTraffic keeps a replication from connecting until both of its nodes have enabled client
+	// traffic for the bucket. That gives you time to compare a restarted engine's copies with the
+	// others, before it sends or acknowledges any changes. Once you have enabled traffic on the
+	// engine, call [Manager.Returned].
 	RequireTraffic bool
 	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The
 	// default picks one at random. It must be safe for concurrent use.
@@ -41,7 +42,8 @@ type Options struct {
 	Log *slog.Logger
 	// Events receives the events of all replications, if set.
 	Events *actors.Bus[Event]
-	// SupervisorEvents receives the starts and exits of all processes below the manager, if set.
+	// SupervisorEvents, if set, receives an event whenever one of the manager's supervised processes
+	// starts or exits.
 	SupervisorEvents *actors.Bus[supervisor.Event]
 	// Metrics is where the replications register their metrics while they run, if set. Several
 	// managers may share a registerer. If it rejects the metrics, the start fails with a
@@ -76,28 +78,31 @@ func (o Options) validate() (Options, error) {
 	return o, nil
 }
 
-// Limits are the timeouts and bounds for the replications of one bucket into one node. Unless
-// stated otherwise, a timeout runs only while there is no progress. A request that would exceed a
-// bound is refused with an [OverloadedError]. A zero field means the default. Timeouts are capped
-// at 30 days.
+// Limits are the timeouts and capacity limits for the replications of one bucket into one node. A
+// zero field selects the default.
+//
+// Unless stated otherwise, a timeout measures the time without progress, not the total time.
+// Timeouts are capped at 30 days. A request that would exceed a capacity limit is refused with an
+// [OverloadedError].
 type Limits struct {
 	// Add limits the wait for the answer to an ADD_STREAM. CONTROL frames on the connection and
 	// frames of the vbucket's stream count as progress. Default 30 s.
 	Add time.Duration
 	// AddAfterRollback replaces Add once the producer has asked for a rollback. Default 10 min.
 	AddAfterRollback time.Duration
-	// Close limits the wait for the answers to a CLOSE_STREAM, and for an engine to end a stream
-	// left over from an earlier connection. Default 30 s.
+	// Close is the timeout for the engines' replies to a CLOSE_STREAM. It is also how long an engine
+	// gets to end a stream that is left over from an earlier connection. Default 30 s.
 	Close time.Duration
-	// Takeover limits the wait for a takeover's state changes, once its ADD_STREAM has been
-	// answered. Default 90 s.
+	// Takeover is the timeout for the second part of a takeover: from the reply to its ADD_STREAM
+	// until the consumer's copy is active. Default 90 s.
 	Takeover time.Duration
 	// Connect limits each step of a handshake, unless the node's kv.Endpoint overrides
 	// it. Default 10 s.
 	Connect time.Duration
 	// Join is how long a call waits for its replication to connect. Default 30 s.
 	Join time.Duration
-	// Stall is how long data may wait for a peer that doesn't read. Default 6 min.
+	// Stall is how long a node may leave data unread, so that nothing more can be written to its
+	// socket, before the connection fails. Default 6 min.
 	Stall time.Duration
 	// Grace is how long a new epoch waits for the calls of older ones before it resets their
 	// connections. Default 10 s.
@@ -105,15 +110,17 @@ type Limits struct {
 
 	// Links is the maximum number of replications. Default 4096.
 	Links int
-	// Calls is the maximum number of unanswered calls. It also limits the pending fences of each
-	// replication. Default 65536.
+	// Calls is the maximum number of calls to the [Manager] that can be pending at once. The same
+	// limit applies to the requests that are waiting for one replication to reopen its connection, as
+	// in [Manager.Fence]. Default 65536.
 	Calls int
 	// Backlog is the maximum number of unanswered vbucket operations per replication. Default
 	// 131072, two for every possible vbucket.
 	Backlog int
-	// Suspects is the maximum number of quarantined vbuckets per replication. If a crash names more
-	// vbuckets than this, the crash is unlikely to be the fault of any one vbucket, so the excess
-	// vbuckets are restored along with the healthy ones. Default 64.
+	// Suspects is the maximum number of vbuckets per replication that are set aside after being
+	// blamed for a crash, to be retried one at a time. If a crash's error blames more, probably no
+	// single vbucket is at fault, so the rest are reopened together with the healthy ones. Default
+	// 64.
 	Suspects int
 	// Flight is how many control events a connection remembers for its crash report and
 	// [Manager.Flight]. Each takes 32 bytes. The maximum is 65,536. Default 256.

@@ -18,8 +18,8 @@ import (
 type RawConsumer struct{ machine *consumerMachine }
 
 type (
-	// RawChange is one operation of a call. Operations of one call on the same vbucket
-	// run in order.
+	// RawChange is an operation on one vbucket's stream, such as opening or closing it. If a call has
+	// several operations for the same vbucket, they run in order.
 	RawChange = streamChange
 	// RawKind is what an operation does.
 	RawKind = opKind
@@ -55,7 +55,8 @@ type (
 		Opaque mcbp.Opaque
 		Reason mcbp.EndReason
 	}
-	// RawWatch sets the vbuckets whose stream frames count as progress.
+	// RawWatch lists the vbuckets whose frames from the producer the caller must count from now on,
+	// for [RawTraffic].Progress.
 	RawWatch struct{ VBs []uint16 }
 	// RawCrash ends the connection. Close both sockets and fail every open call with the reason.
 	// The machine accepts no more events.
@@ -71,13 +72,14 @@ func (RawWatch) rawEffect()       {}
 func (RawCrash) rawEffect()       {}
 func (RawShutDone) rawEffect()    {}
 
-// RawTraffic gives [RawConsumer.Tick] the state of the sockets.
+// RawTraffic lets [RawConsumer.Tick] query the traffic on the sockets, to tell an operation that is
+// slow from one that is stuck.
 type RawTraffic struct {
-	// Progress returns a number that grows with CONTROL frames and with the vbucket's
-	// stream frames.
+	// Progress returns a counter that rises with each CONTROL frame on the connection, and with each
+	// frame of the vbucket's stream. A change extends the timeout of the vbucket's operation.
 	Progress func(vb uint16) uint64
-	// Unwritten reports whether injected frames are still waiting to be written to that
-	// side's socket.
+	// Unwritten reports whether frames from a [RawInject] are still waiting to be written to the
+	// given socket.
 	Unwritten func(side relay.Side) bool
 }
 
@@ -107,8 +109,9 @@ func (c *RawConsumer) Shut(call RawCall, now time.Time) []RawEffect {
 	return c.machine.takeEffects()
 }
 
-// Frame decides what happens to a frame that [relay.DefaultTable] marks [relay.ActionAsk]. Pass the
-// frames of each socket in the order in which they were read.
+// Frame shows the machine a control frame from one of the nodes, and returns whether to forward or
+// drop it. Call it for every frame for which [relay.DefaultTable] has the action [relay.ActionAsk].
+// Pass each socket's frames in the order in which they were read.
 func (c *RawConsumer) Frame(from relay.Side, f mcbp.Frame, now time.Time) (relay.Verdict, []RawEffect) {
 	verdict := c.machine.handleFrame(from, f, now)
 	return verdict, c.machine.takeEffects()
@@ -126,9 +129,10 @@ func (c *RawConsumer) Awaits() bool { return c.machine.isAwaitingAnswer() }
 // Streams returns the vbuckets with a live stream, sorted.
 func (c *RawConsumer) Streams() []uint16 { return c.machine.streams() }
 
-// RawReplicator is the state machine of a replicator, without the process that normally runs it. It
-// takes the calls of one replication, forwards them to the connection, and makes sure that each is
-// answered. See [RawConsumer] for its purpose.
+// RawReplicator is the state machine that sits between a [Manager] and the connections of one
+// replication, without the process that normally runs it. It forwards calls to the consumer
+// connection, and makes sure that each gets a reply even if a connection crashes. Like
+// [RawConsumer], it is meant for exhaustive tests and for programs with their own I/O.
 type RawReplicator struct{ machine *replicatorMachine }
 
 // RawConn is one incarnation of a connection process.
@@ -139,17 +143,18 @@ func NewRawConn() *RawConn { return &RawConn{pid: new(actors.PID)} }
 
 // Effects of a [RawReplicator].
 type (
-	// RawJoin connects the two sockets to each other. Tell the connection machine with
-	// [RawConsumer.Opened].
+	// RawJoin tells the caller to start relaying frames between the consumer's and the producer's
+	// socket, and then to call [RawConsumer.Opened].
 	RawJoin struct{}
-	// RawForward passes a call to the connection machine. Return its answer with
-	// [RawReplicator.Answered].
+	// RawForward tells the caller to pass a call to [RawConsumer.Request], and later to pass the
+	// result to [RawReplicator.Answered].
 	RawForward struct {
 		Call    RawCall
 		Changes []RawChange
 	}
-	// RawReply answers a call or a fence. Err is set if the whole call failed. Incarnation counts
-	// from 1, or is 0 if no connection got the call.
+	// RawReply is the result of [RawReplicator.Request] or [RawReplicator.Fence]. Err is set if the
+	// whole call failed, and Errs has the failures of individual vbuckets. Incarnation is the number
+	// of the consumer connection that got the call, counting from 1, or 0 if none did.
 	RawReply struct {
 		Call        RawCall
 		Errs        map[uint16]error
@@ -173,7 +178,8 @@ func NewRawReplicator(replication Replication, limits Limits) *RawReplicator {
 	return &RawReplicator{newReplicatorMachine(replication, limits)}
 }
 
-// Started registers a new incarnation of a connection. role is [RoleConsumer] or [RoleProducer].
+// Started reports that a connection process has been started or restarted, and has yet to open its
+// socket. The role is [RoleConsumer] or [RoleProducer].
 func (r *RawReplicator) Started(role string, conn *RawConn, now time.Time) []RawEffect {
 	r.machine.handleStarted(role, conn.pid, now)
 	return r.machine.take()
@@ -222,9 +228,9 @@ func (r *RawReplicator) Fence(call RawCall) []RawEffect {
 	return r.machine.take()
 }
 
-// FenceAfter is like [RawReplicator.Fence], but only has to end the streams of the given
-// incarnation of the consumer connection. The call is answered once any later incarnation has been
-// opened.
+// FenceAfter is like [RawReplicator.Fence], but only has to end the streams of the consumer
+// connection with the given number; see [RawReplicator.Incarnation]. The reply comes as soon as any
+// later connection is open, which may be at once.
 func (r *RawReplicator) FenceAfter(call RawCall, incarnation uint64) []RawEffect {
 	r.machine.fenceAfter(call, incarnation)
 	return r.machine.take()

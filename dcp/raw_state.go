@@ -9,10 +9,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// RawNames maps the values that the state machines compare but never interpret, such as opaques and
-// calls, to small numbers. [RawConsumer.AppendState] writes these numbers instead of the values, so
-// two states that differ only in such values have the same encoding. Return a negative number for a
-// value that can't occur anywhere outside the machine.
+// RawNames lets [RawConsumer.AppendState] encode equivalent states identically. The machines only
+// compare opaques and call IDs for equality, so their actual values don't matter. These functions
+// map each value to a small number, which is encoded in its place.
+//
+// Return a negative number for a value that only the machine still remembers, and that can't appear
+// in any future input.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int
@@ -22,29 +24,35 @@ type RawNames struct {
 type RawVBucket struct {
 	// State is none, adding, live, closing or takeover.
 	State string
-	// Known means that Stream is valid. Stream is the opaque from the STREAM_REQ of the current
-	// stream, or of the stream being added.
+	// Stream is the opaque from the STREAM_REQ of the stream that is live or being added. It is only
+	// valid if Known is true.
 	Known  bool
 	Stream mcbp.Opaque
-	// Born means that the call that opened the live stream is still unanswered. Held means that
-	// some unanswered call depends on the stream.
+	// Born means that the stream is live, but the call that opened it has not been answered yet. Held
+	// means that some unanswered call needs the stream, and will fail if it ends.
 	Born, Held bool
-	// Busy means that an operation is in progress; Queued is the number waiting behind it.
+	// Busy means that an operation on the vbucket's stream is in progress. Queued is the number of
+	// further operations that are waiting for it to finish.
 	Busy   bool
 	Queued int
-	// Settled means that the call already has the result of the operation in progress.
+	// Settled means that the operation in progress has already reported its result to its call,
+	// although it hasn't finished yet.
 	Settled bool
 
-	// Accepted, RolledBack, Answered and Active track an add or a takeover. Accepted means that the
-	// producer accepted the STREAM_REQ, and RolledBack that it asked for a rollback. Answered means
-	// that the consumer answered the ADD_STREAM, and Active that it acknowledged the active state.
-	// Requested is the last state that the producer asked for and the consumer has not
-	// acknowledged.
+	// These fields show how far an add or a takeover has got:
+	//
+	//   - Accepted: the producer has accepted the STREAM_REQ.
+	//   - RolledBack: the producer has asked for a rollback.
+	//   - Answered: the consumer has replied to the ADD_STREAM.
+	//   - Active: the consumer has acknowledged its change to the active state.
+	//   - Requested: the last vbucket state that the producer has told the consumer to enter, as long
+	//     as the consumer has not acknowledged it.
 	Accepted, RolledBack, Answered, Active bool
 	Requested                              mcbp.VBucketState
 
-	// ConsumerDone, ProducerDone and Closed track a close: whether each of the two nodes has
-	// answered, and whether the stream is known to be gone.
+	// These fields show how far the closing of a stream has got. ConsumerDone and ProducerDone mean
+	// that the node has replied to its CLOSE_STREAM. Closed means that the stream is known to have
+	// ended.
 	ConsumerDone, ProducerDone, Closed bool
 }
 
@@ -75,15 +83,20 @@ func (c *RawConsumer) VBucket(vb uint16) RawVBucket {
 // Phase is connecting, open, shutting, shut or crashed.
 func (c *RawConsumer) Phase() string { return c.machine.phase.String() }
 
-// Tolerated counts the unexpected but harmless frames: STREAM_ENDs of earlier streams, duplicate
-// answers, and STREAM_ENDs of unknown streams.
+// Tolerated returns how many unexpected but harmless frames the machine has seen, of three kinds:
+// STREAM_ENDs for a stream that had already ended, repeated replies to a request, and STREAM_ENDs
+// for an unknown stream.
 func (c *RawConsumer) Tolerated() (staleEnds, lateAnswers, unknownEnds uint64) {
 	n := c.machine.counts
 	return n.StaleEnds, n.LateAnswers, n.UnknownEnds
 }
 
-// AppendState appends all state that affects the machine's behaviour. States that behave the same
-// have the same encoding: times are written as ages, and opaques and calls as their [RawNames].
+// AppendState appends an encoding of the machine's state to b, so that an exhaustive test can
+// recognise states that it has already visited. The encoding covers everything that affects future
+// behaviour.
+//
+// States that behave the same have the same encoding. To that end, times are written relative to
+// now, and opaques and call IDs are replaced with numbers from [RawNames].
 func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, names RawNames) []byte {
 	w := stateWriter{b: b, now: now, names: names}
 	m := c.machine
@@ -222,7 +235,8 @@ func (w *stateWriter) call(call *streamCall) {
 	}
 }
 
-// requests writes which operations wait for the answer to a STREAM_REQ.
+// requests encodes the STREAM_REQs that await a reply, each as its vbucket and opaque, in a fixed
+// order.
 func (w *stateWriter) requests(m *consumerMachine) {
 	type request struct {
 		vb   uint16

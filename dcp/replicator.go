@@ -13,16 +13,17 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// The IDs of the processes of a replication, as in a [supervisor.Event] or a [supervisor.Node].
-// They are also the processes' kinds.
+// The child IDs of a replication's processes, as they appear in a [supervisor.Event] or a
+// [supervisor.Node]. Each process also has its ID as its kind; see [actors.WithKind].
 const (
-	// ReplicatorID takes the calls of a replication. It survives the crash of a connection, and
-	// reports it.
+	// ReplicatorID identifies the process that receives the manager's requests for a replication.
+	// When a connection crashes, this process survives and reports the crash.
 	ReplicatorID = "replicator"
 	// ProducerConnectionID is the connection to the node that sends.
 	ProducerConnectionID = "producer connection"
-	// ConsumerConnectionID is the connection to the node that receives. It crashes when a stream
-	// ends while it is being set up.
+	// ConsumerConnectionID identifies the process that connects to the node that receives the data.
+	// It crashes on purpose if the producer ends a stream before the consumer has replied to the
+	// stream's ADD_STREAM.
 	ConsumerConnectionID = "consumer connection"
 )
 
@@ -87,8 +88,8 @@ func replicationSpec(env *replicationEnv) supervisor.Spec {
 	}
 }
 
-// replicationChild makes a replication a temporary child of its supervisor, because the manager
-// decides when to restart it.
+// replicationChild returns the child spec of a replication. The child is temporary, so its
+// supervisor never restarts it: the manager decides when to do that.
 func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 	return supervisor.ChildSpec{
 		ID:      env.replication.Name(),
@@ -104,8 +105,9 @@ func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 // connection's own deadlines normally crash it much earlier.
 const answerLimit = time.Hour
 
-// handshakeGrace is how long a planned stop waits for connections that are being opened. A node may
-// handle an abandoned DCP_OPEN late, and would then close the next connection with the same name.
+// handshakeGrace is how long a replication that is being stopped waits for its connections to
+// finish opening. Abandoning a DCP_OPEN is risky: the node may process it late, and then close a
+// newer connection that has the same name.
 const handshakeGrace = time.Second
 
 // replicator is the process that takes the calls of one replication. It monitors both connections,
@@ -119,9 +121,11 @@ type replicator struct {
 	roles    map[actors.Ref]string
 	producer net.Conn
 	ticking  bool
-	// stops are the planned stops that wait for handshakes to finish.
+	// stops holds the callers of a shutRequest that are waiting for the connections to finish
+	// opening.
 	stops []actors.From
-	// announced is the number of the machine's effects that announce has already processed.
+	// announced is how many of the machine's pending effects the method announce has already searched
+	// for crash events, so that no crash is published twice.
 	announced int
 	log       *slog.Logger
 }
@@ -133,20 +137,24 @@ type (
 	streamsReply   struct {
 		errs map[uint16]error
 		err  error
-		// incarnation identifies the connections that got the request, 0 if none did.
+		// incarnation is the number of the consumer connection that got the request; each reconnect
+		// raises it. It is 0 if the request never reached a connection.
 		incarnation uint64
 	}
-	// fenceRequest is answered when the consumer connection has been reopened. fenceAfter is
-	// answered when an incarnation later than the given one is open.
+	// fenceRequest asks to close and reopen the consumer connection, which ends all its streams. The
+	// reply comes once the new connection is open. fenceAfter is similar, but is satisfied by any
+	// connection with a higher number (incarnation) than the given one, even if that connection is
+	// open already.
 	fenceRequest struct{}
 	fenceAfter   struct{ incarnation uint64 }
-	// shutRequest is the planned stop. The answer is an error or nil. Unless the stop is urgent,
-	// handshakes get handshakeGrace to finish.
+	// shutRequest asks to close all streams before the replication is stopped. The reply is an error
+	// or nil. If the connections are still being opened, the reply waits up to handshakeGrace for
+	// them, unless the stop is urgent.
 	shutRequest struct {
 		limit  time.Duration
 		urgent bool
 	}
-	// cancelRequest fails the calls that wait for a connection.
+	// cancelRequest fails the calls that are queued until the connections are up.
 	cancelRequest struct{ reason error }
 	// disconnectRequest closes the connections because one of the nodes is unresponsive.
 	// retryRequest makes one of the connections retry at once.
@@ -154,8 +162,8 @@ type (
 	retryRequest      struct{ role string }
 	replicatorTick    struct{}
 	graceExpired      struct{}
-	// replicationEvent passes events to the manager, in order. env tells apart successive
-	// replications with the same name.
+	// replicationEvent carries an event to the manager; events arrive in order. Each start of a
+	// replication gets a new env, by which the manager recognises late events from before a restart.
 	replicationEvent struct {
 		env   *replicationEnv
 		event Event
@@ -171,9 +179,9 @@ func newReplicator(env *replicationEnv) *replicator {
 	}
 }
 
-// Init traps exits, so that a shutdown is handled after the messages before it. If a crash exceeds
-// the restart limit, the shutdown follows at once, and the replicator is the only process that can
-// still report the crash.
+// Init traps exits, so that a shutdown from the supervisor waits its turn in the mailbox. When the
+// connections crash once too often, their supervisor gives up and the replicator is shut down at
+// once. It must handle the crash first, because no other process could report it.
 func (r *replicator) Init(c *actors.Context) error {
 	c.TrapExits()
 	return nil
@@ -196,7 +204,9 @@ func (r *replicator) HandleCall(c *actors.Context, from actors.From, msg any) er
 	return r.perform(c)
 }
 
-// shutConsumer asks the consumer connection to close its streams, if it is connected.
+// shutConsumer handles a shutRequest. If the connections are up, it asks the consumer connection to
+// close its streams. Otherwise there are no streams, and it replies at once or after a short wait
+// for the connections to finish opening.
 func (r *replicator) shutConsumer(c *actors.Context, from actors.From, stop shutRequest) {
 	switch {
 	case r.machine.joined:
@@ -240,8 +250,9 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		r.machine.handleStarted(msg.role, msg.pid, now)
 		r.roles[c.Monitor(msg.pid)] = msg.role
 		if !msg.pid.Alive() {
-			// The connection died before we monitored it. Its Down message would lack the reason,
-			// and arrive after its successor has registered.
+			// The connection process died before we monitored it, so handle its exit now. The Down
+			// message would lack the exit reason, and would only arrive after the restarted process has
+			// registered.
 			r.machine.handleDown(msg.role, msg.pid, msg.pid.Reason(), now)
 		}
 	case connRefused:
@@ -256,8 +267,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		}
 		r.machine.handleOpened(msg.role, msg.pid, now)
 	case consumerCrashed:
-		// Only publish the crash now (see announce). The other effects follow when the connection
-		// has exited.
+		// The consumer connection is about to exit. Publish its crash to subscribers now, but leave the
+		// other effects, such as failing its calls, until it has exited.
 		r.machine.handleDown(RoleConsumer, msg.pid, msg.reason, now)
 		c.Send(msg.pid, exitNow{})
 		r.announce()
@@ -302,9 +313,11 @@ func (r *replicator) handleAnswer(msg actors.Response) {
 	}
 }
 
-// announce publishes a crash before the calls that it fails are answered, so that a subscriber that
-// also waits for an answer sees the cause first. The manager is told of the crash last, because it
-// needs the answers first.
+// announce publishes the crash events among the machine's pending effects, ahead of all other
+// effects. A subscriber whose call fails in the crash thus sees the cause before it gets the error.
+//
+// The manager needs the opposite order, so it is only told of the crash after the failed calls have
+// their replies.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
 		events, _ := e.(RawPublish)

@@ -10,9 +10,11 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// replicatorMachine takes the calls of one replication and watches its two connections. It is pure.
-// Calls wait until the sockets are connected to each other, up to a deadline. When a connection
-// crashes, every call that it was given fails at once with the crash's reason.
+// replicatorMachine is the pure state machine of a replicator. It tracks a replication's two
+// connections, and forwards the manager's calls to the consumer connection.
+//
+// Until both connections are open, calls are queued, for at most Limits.Join. When a connection
+// crashes, all calls that were forwarded fail at once with the crash's error.
 type replicatorMachine struct {
 	replication Replication
 	limits      Limits
@@ -24,8 +26,8 @@ type replicatorMachine struct {
 	crashed error
 	// refused is why the last attempt to connect failed.
 	refused error
-	// silent is set, with the reason, while one of the nodes is unresponsive. Calls then fail
-	// instead of waiting for a connection.
+	// silent is non-nil while one of the nodes is known to be unresponsive. New calls then fail with
+	// this error, instead of waiting for the connections to open.
 	silent error
 	calls  map[callID]*replicatorCall
 	fences []fence
@@ -47,8 +49,9 @@ type replicatorCall struct {
 	forwarded bool
 }
 
-// fence is a call that waits until the consumer connection is opened by a newer incarnation than
-// the one in its after field.
+// fence is a pending request to reopen the consumer connection, which ends the old connection's
+// streams. Connections are numbered, and the request completes once one with a higher number than
+// the field after is open.
 type fence struct {
 	id    callID
 	after uint64
@@ -84,14 +87,18 @@ func (m *replicatorMachine) handleStarted(role string, pid *actors.PID, now time
 	}
 }
 
-// handleConnectFailed remembers why a connection is not open yet.
+// handleConnectFailed records the error of a failed attempt to connect. Calls that time out while
+// waiting for the connections report this error.
 func (m *replicatorMachine) handleConnectFailed(err error) { m.refused = err }
 
-// errNotAdmitted answers a fence that the replication can't carry out, because it doesn't connect
-// to a consumer that admits no clients.
+// errNotAdmitted is the reply to a request to reopen the consumer connection while the consumer has
+// client traffic disabled. With Options.RequireTraffic, the replication doesn't connect to such a
+// node.
 var errNotAdmitted = errors.New("the consumer doesn't admit clients")
 
-// handleConsumerNotAdmitted fails the fences, because the admission may be waiting for them.
+// handleConsumerNotAdmitted is called when we can't connect because the consumer has client traffic
+// disabled. It fails the pending requests to reopen the connection. Letting them wait could
+// deadlock, because their callers may only enable traffic once the requests have completed.
 func (m *replicatorMachine) handleConsumerNotAdmitted() {
 	for _, f := range m.fences {
 		m.emit(RawReply{Call: f.id, Err: errNotAdmitted})
@@ -170,8 +177,8 @@ func (m *replicatorMachine) handleAnswer(id callID, errs map[uint16]error) {
 	m.emit(RawReply{Call: id, Errs: errs, Incarnation: m.incarnation})
 }
 
-// handleCallFailure handles a forwarded call that will get no answer. If the connection is still
-// alive, it is closed, because the state of its streams is unknown.
+// handleCallFailure fails a call to which the consumer connection will never reply, for example
+// after a timeout. It also closes that connection, because the state of its streams is now unknown.
 func (m *replicatorMachine) handleCallFailure(id callID, err error) {
 	if _, ok := m.calls[id]; !ok {
 		return
@@ -216,7 +223,8 @@ func (m *replicatorMachine) handleDown(role string, pid *actors.PID, reason erro
 	}})
 }
 
-// cancelWaiting fails the calls that no connection has seen.
+// cancelWaiting fails the calls that are queued until the connections are up. Calls that were
+// already forwarded are not affected.
 func (m *replicatorMachine) cancelWaiting(err error) {
 	for _, call := range m.sortedCalls() {
 		if !call.forwarded {
@@ -226,20 +234,21 @@ func (m *replicatorMachine) cancelWaiting(err error) {
 	}
 }
 
-// fence closes the consumer connection if it is open. The call is answered when the connection has
-// been reopened, because by then the engine has ended every stream of the old connection.
+// fence handles a request to end all streams of the consumer connection. It closes the connection
+// if it is open, and replies when a new one has opened. By then the engine has ended the old
+// connection's streams.
 func (m *replicatorMachine) fence(id callID) {
 	after := m.incarnation
 	if !m.consumer.open {
-		// The connection isn't open, so the next OPEN serves as the fence, even if it belongs to
-		// the current incarnation.
+		// The current connection has yet to open, and its OPEN will end the streams of all earlier
+		// ones. So wait for this connection rather than for the next.
 		after -= min(after, 1)
 	}
 	m.fenceAfter(id, after)
 }
 
-// fenceAfter fences the streams of the given incarnation. The call is answered once any later
-// incarnation has been opened.
+// fenceAfter is like fence, but only has to end the streams of the connection with the given number
+// (incarnation). It replies as soon as any later connection is open, which may be at once.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
 		m.emit(RawReply{
@@ -257,13 +266,15 @@ func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	}
 }
 
-// beginShut refuses later calls and fails those that wait.
+// beginShut begins the shutdown. Calls that are queued for the connections fail with ErrShut, and
+// so do all later calls.
 func (m *replicatorMachine) beginShut() {
 	m.shut = true
 	m.cancelWaiting(ErrShut)
 }
 
-// disconnect closes the connections if they are up, and fails all calls.
+// disconnect is called when one of the nodes is unresponsive. It fails the queued calls, and closes
+// the connections if they are up, which fails the forwarded calls too.
 func (m *replicatorMachine) disconnect(reason *CrashError) {
 	m.silent = reason.Err
 	m.cancelWaiting(&NotConnectedError{Err: reason.Err})
@@ -272,10 +283,12 @@ func (m *replicatorMachine) disconnect(reason *CrashError) {
 	}
 }
 
-// isOpening reports whether the connections are expected to be up in a moment.
+// isOpening reports whether the connections are still being opened and are likely to succeed: no
+// attempt has failed, and neither node is known to be unresponsive.
 func (m *replicatorMachine) isOpening() bool { return !m.joined && m.refused == nil && m.silent == nil }
 
-// isWaiting reports whether a call waits for the sockets, so that ticks are needed.
+// isWaiting reports whether any call is queued until the connections are up. Only such calls can
+// time out, so the machine needs ticks only then.
 func (m *replicatorMachine) isWaiting() bool {
 	for _, call := range m.calls {
 		if !call.forwarded {
@@ -285,7 +298,7 @@ func (m *replicatorMachine) isWaiting() bool {
 	return false
 }
 
-// tick fails the calls whose connection did not come up in time.
+// tick fails the calls that have waited for Limits.Join without the connections coming up.
 func (m *replicatorMachine) tick(now time.Time) {
 	for _, call := range m.sortedCalls() {
 		if call.forwarded || now.Before(call.expires) {

@@ -8,22 +8,27 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// If a busy 8.0 engine uses up a connection's time slice before it has sent anything, it sends
-// nothing more, not even NOOPs, until it receives a frame. The consumer's next one may be an
-// acknowledgement after 5 s, or may never come. So a producer that misses a NOOP gets an
-// acknowledgement of zero bytes, which changes nothing and has no response.
+// This file works around a stall in version 8.0 engines. If a busy producer uses up a connection's
+// time slice before it has sent anything, it stops sending on that connection, even NOOPs, until it
+// receives a frame. The consumer may send its next frame only after 5 s, or never.
+//
+// So when a NOOP from the producer is overdue, we wake the producer with a buffer acknowledgement
+// for zero bytes. That frame has no other effect, and gets no response.
 
 const (
-	// asleepAfter is longer than the time between two NOOPs.
+	// asleepAfter is how long a producer must be silent before we try to wake it. It is longer than
+	// the interval between NOOPs.
 	asleepAfter = 1500 * time.Millisecond
-	// wakeFor ends the attempts, which would otherwise defeat the producer's idle timeout. A frozen
-	// engine finds the earlier ones in its socket.
+	// wakeFor is the length of silence after which we stop trying to wake a producer. Otherwise our
+	// frames would keep its idle timeout from ever expiring. Stopping is safe: a frozen engine finds
+	// the earlier frames in its socket when it resumes.
 	wakeFor = 10 * time.Second
 )
 
 type sleepCheckDue struct{}
 
-// watchForSleep starts the checks once the consumer enables NOOPs. Without them, silence is normal.
+// watchForSleep looks for the CONTROL with which the consumer enables NOOPs, and then starts the
+// periodic check for a producer that has gone silent. Without NOOPs, silence is normal.
 func (cc *consumerConn) watchForSleep(c *actors.Context, batch *askedFrames) {
 	for _, f := range batch.frames {
 		if !cc.expectsNoops && f.Opcode() == mcbp.OpDCPControl && string(f.Key()) == "enable_noop" {
@@ -44,6 +49,6 @@ func (cc *consumerConn) wakeProducer(c *actors.Context) {
 			return
 		}
 	}
-	// On the full second, so that all replications share one wake-up.
+	// Check again on the next whole second, so that the program wakes up once for all replications.
 	c.SendAfter(time.Second-time.Duration(cc.now.Nanosecond()), sleepCheckDue{})
 }

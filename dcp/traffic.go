@@ -15,11 +15,12 @@ import (
 type traffic struct {
 	mu           sync.Mutex
 	replications map[replicationKey]*replicationTraffic
-	// tracked are the vbuckets whose bytes are counted. before is the number of such bytes carried
-	// by replications that no longer exist.
+	// tracked lists the vbuckets whose bytes [Manager.TrafficBytes] counts. The field before keeps
+	// the part of that count that came from replications which no longer exist.
 	tracked []uint16
 	before  uint64
-	// confirmed holds the seqnos that the consumer has confirmed to any producer.
+	// confirmed records, for each vbucket, up to which seqno this node may have acknowledged durable
+	// writes, to whichever producer.
 	confirmed relay.Confirmed
 }
 
@@ -110,8 +111,8 @@ func (t *traffic) lastHeard(consumer string) map[string]time.Time {
 	return last
 }
 
-// follow is called when the replication has new connections, and so a new relay. It keeps the
-// totals so far, and from then on adds the traffic that passes through the new relay.
+// follow is called when the replication has reconnected, and so has a new relay whose counters
+// start at zero. It saves the totals so far, so that they can be added to the new relay's counters.
 func (r *replicationTraffic) follow(next *relay.Relay) {
 	r.all.mu.Lock()
 	defer r.all.mu.Unlock()

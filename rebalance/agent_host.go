@@ -120,18 +120,18 @@ func (a *Agent) HandOver(ctx context.Context) error { return a.HandOverWith(ctx,
 
 // HandOverOptions are the options of [Agent.HandOverWith].
 type HandOverOptions struct {
-	// AskPermission makes the handover a request for permission to stop the engine. The caller
-	// promises to stop the engine only if [Agent.HandOverWith] returns no error.
+	// AskPermission turns the handover into a request for permission to stop the engine. By setting
+	// it, the caller promises to stop the engine only if [Agent.HandOverWith] returns nil.
 	//
-	// The handover doesn't begin until the cluster is [Settled] and all other machines are healthy:
-	// none may have a problem with its node, disk, agent, manager or etcd member. Until then, the
-	// request moves no vbuckets and delays no other work. The call only succeeds once the other
-	// nodes have all of this node's writes on disk.
+	// The handover then waits until the cluster is [Settled], and no other machine has a problem with
+	// its node, disk, agent, manager or etcd member. While it waits, it moves no vbuckets and delays
+	// no other work. Permission is only given once the other nodes have all of this node's writes on
+	// disk.
 	//
-	// If a problem arises during the handover, the call fails. The node then gets its actives back,
-	// but only once all other nodes of the bucket are up.
+	// If a problem arises after the handover has begun, the call fails. The active vbuckets that have
+	// already moved are returned to this node once all other nodes of the bucket are up.
 	//
-	// A leader older than 1.1 ignores this option.
+	// A leader older than release 1.1 ignores this option.
 	AskPermission bool
 }
 

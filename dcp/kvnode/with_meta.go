@@ -23,10 +23,12 @@ const (
 const metaExtras = 24
 
 const (
-	// metaAccept and metaNewCAS are option bits of a *_WITH_META request. A bucket that resolves
-	// conflicts by last write wins requires at least one of them. A bucket that resolves conflicts
-	// by revision refuses metaAccept. metaNewCAS gives the document a new CAS instead of the
-	// request's.
+	// metaAccept and metaNewCAS are option bits of a *_WITH_META request. metaNewCAS gives the
+	// document a new CAS instead of the one in the request. Which bits are allowed depends on how the
+	// bucket resolves conflicts:
+	//
+	//   - By last write wins: at least one of the two must be set.
+	//   - By revision number: metaAccept must not be set.
 	metaAccept = 0x02
 	metaNewCAS = 0x04
 	// metaNoResolution covers two option bits of a *_WITH_META request. If either is set, the
@@ -38,9 +40,10 @@ const (
 const statusInvalidCAS mcbp.Status = 0x0f
 
 const (
-	// casStrategy names a bucket parameter. If its value is "error", a *_WITH_META request is
-	// refused if its CAS, read as a time, is maxCASLead or more in the future. That holds even if
-	// the request asks for a new CAS. Documents that arrive by DCP are not checked.
+	// casStrategy is the bucket parameter that guards against a CAS from the future; a CAS is also a
+	// timestamp. If the parameter is "error", a *_WITH_META request is refused if its CAS is at least
+	// maxCASLead ahead of the clock, even if the request asks for a new CAS. Documents that arrive by
+	// DCP are not checked.
 	casStrategy = "hlc_invalid_strategy"
 	maxCASLead  = 65 * time.Minute
 )
@@ -91,9 +94,10 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.writeResponse(f, it, uuid, status, nil)
 }
 
-// writeWithMeta is like [vbucket.write], for a document that comes with its own revision and CAS.
-// Here the key's old version still counts if it is deleted or expired: it can win conflict
-// resolution against the new version, and the argument cas can match its CAS.
+// writeWithMeta is like [vbucket.write], for a document that brings its own revision and CAS.
+//
+// Unlike write, it doesn't ignore a stored version that is deleted or expired. Such a version can
+// still win conflict resolution, and can still satisfy the request's compare-and-swap check.
 func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options uint32, now time.Time) (uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -119,8 +123,9 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	if old != nil {
 		rev = max(rev, 2) // a rollback would treat revision 1 as the first version of a key
 	}
-	// The new version must not inherit the old version's extended attributes. Check it as if it
-	// came from a sub-document command, because accepts skips the inheritance for those.
+	// For an ordinary write, the method accepts copies extended attributes from the old version to
+	// the new one. That must not happen here, so pass it the opcode of a sub-document command, for
+	// which it copies none.
 	if status = v.accepts(mcbp.OpSubdocMultiMutation, it, cmp.Or(held, old.version()), now); status != mcbp.StatusSuccess {
 		return 0, status
 	}

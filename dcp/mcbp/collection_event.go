@@ -13,8 +13,9 @@ type CreatedCollection struct {
 	MaxTTL    uint32
 	HasMaxTTL bool
 
-	// slots is the FlatBuffers vtable without its header: each field's offset in the table, or 0
-	// for a field with its default value. nonZero is the offset of a byte that isn't 0.
+	// slots is the event's FlatBuffers vtable without its header. For each field, it has the field's
+	// offset in the table, or 0 if the field has its default value. nonZero is the offset of a
+	// non-zero byte in the collection ID, which Exempt reuses as a boolean true.
 	slots   []byte
 	nonZero uint16
 }
@@ -65,9 +66,10 @@ func (m *SystemEvent) CreatedCollection() (c CreatedCollection, ok bool) {
 
 // Exempt changes the frame so that no maximum TTL applies to the collection, not even the bucket's.
 //
-// The frame must keep its length, or the consumer would acknowledge more bytes than the producer
-// has sent. The table may have no room for the flag ttlValid, so the flag shares a byte of the ID:
-// FlatBuffers allows fields to overlap, and reads any value but 0 as true.
+// That means setting the FlatBuffers field ttlValid to true and the maximum TTL to 0. The table may
+// have no room for ttlValid, and the frame can't grow, or the consumer would acknowledge more bytes
+// than the producer has sent. So Exempt points ttlValid at a non-zero byte of the collection ID.
+// FlatBuffers allows fields to overlap, and reads any non-zero byte as true.
 func (c CreatedCollection) Exempt() {
 	binary.LittleEndian.PutUint16(c.slots[2*fieldTTLValid:], c.nonZero)
 	binary.LittleEndian.PutUint16(c.slots[2*fieldMaxTTL:], 0)

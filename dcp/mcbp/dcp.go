@@ -621,9 +621,9 @@ const (
 	OSOEnd   OSOPhase = 2
 )
 
-// OSOSnapshot marks the start or end of a snapshot whose documents are not in seqno order. A
-// consumer that loses the connection during such a snapshot must resume from the highest seqno that
-// it had before the snapshot began.
+// OSOSnapshot marks the start or end of an out-of-sequence-order (OSO) snapshot, whose documents
+// are not sorted by seqno. If the connection breaks in the middle of one, the consumer must resume
+// from the highest seqno that it had before the snapshot began.
 type OSOSnapshot struct {
 	VBucket uint16
 	Opaque  Opaque

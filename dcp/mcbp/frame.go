@@ -361,8 +361,9 @@ func NextFrameInfo(b []byte) (info FrameInfo, rest []byte, err error) {
 	return info, rest, nil
 }
 
-// CheckFrameInfos checks that b is a sequence of frame infos, and that known ones have the right
-// size for a request or response. The error is a *[FramingError].
+// CheckFrameInfos validates the framing extras of a frame. They must be a sequence of [FrameInfo]
+// entries, and each entry with a known ID must have the right size. IDs mean different things in
+// requests and responses, so the caller says which the frame is. The error is a *[FramingError].
 func CheckFrameInfos(b []byte, response bool) error {
 	for rest := b; len(rest) > 0; {
 		info, next, why := cutFrameInfo(rest)

@@ -53,23 +53,26 @@ type scope uint8
 
 const (
 	_ scope = iota // a vbucket, as in most requests
-	// ofConnection: the request is about the connection or the node, and the field must be 0.
+	// ofConnection means that the request concerns the connection or the node, so its vbucket field
+	// must be 0.
 	ofConnection
 	// ofStream: the request is about a stream of the vbucket. If there are several streams, the
 	// framing extras identify one.
 	ofStream
 )
 
-// shape is the frame layout that an opcode allows in one direction. Decoders check it first, so
-// that indexing is safe afterwards. A field that a decoder does not keep must have its only valid
-// value, so that a decoded frame encodes to the same bytes again.
+// shape describes a valid request or response for one opcode: which parts it has, and how long its
+// extras are. Decoders check a frame against its shape first, and can then index into it safely.
+//
+// If a decoder discards a field, the shape allows only one value for it. Encoding a decoded message
+// thus reproduces the original bytes.
 type shape struct {
 	opcode     Opcode
 	response   bool
 	scope      scope
 	extras     []int
 	key, value presence
-	// datatype holds the allowed datatype bits.
+	// datatype has a bit set for each datatype flag that the frame may have.
 	datatype Datatype
 	cas      bool
 }
@@ -215,8 +218,9 @@ var commandRules = ruleBook(
 	&rule{shape{opcode: OpGetErrorMap, scope: ofConnection, extras: noExtras, value: required}, valueOf(2)},
 )
 
-// answerRules are the layouts of answers. A refusal may carry any value, as an explanation; a
-// successful answer must have the value that the rule requires.
+// answerRules are the layouts of responses to commands outside DCP. A rule only restricts the value
+// of a successful response. An error response may have any value, because that is just an
+// explanation.
 var answerRules = ruleBook(
 	answerRule(OpHello, absent, valuesOf(featureLen)),
 	answerRule(OpSASLListMechs, absent, anyValue),

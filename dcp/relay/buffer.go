@@ -2,17 +2,20 @@ package relay
 
 import "sync"
 
-// MaxBuffer is the maximum buffer size for one direction, in bytes. Larger writes let TCP send and
-// acknowledge in larger batches, which helps until the data no longer fits in the CPU caches. An
-// injected frame may have to wait behind this many bytes.
+// MaxBuffer is the maximum size, in bytes, of the buffer for each direction of a relay. A larger
+// buffer means larger writes, which TCP handles more efficiently, but only as long as the data fits
+// in the CPU caches. A frame from [Relay.Inject] may have to wait until this many bytes have been
+// written.
 const MaxBuffer = 4 << 20
 
-// maxAssembled is the longest frame that is assembled in a buffer. Buffers up to this size are
-// always available.
+// maxAssembled is the size of the longest frame that the relay collects whole in its buffer before
+// forwarding it. Longer frames are forwarded in pieces. A buffer can always grow to this size,
+// whereas the number of larger buffers is limited.
 const maxAssembled = 512 << 10
 
-// bufferSizes are the lengths that a buffer can have, by class. They grow fast enough to reach the
-// largest after five full reads, and are few enough that pooled buffers get reused.
+// bufferSizes lists the sizes that a buffer can have; an index into it is called a size class. The
+// steps are large, so that a buffer reaches the maximum after five reads that fill it, and so that
+// pooled buffers are likely to be reused.
 var bufferSizes = [...]int{4 << 10, 16 << 10, 64 << 10, 256 << 10, maxAssembled, MaxBuffer}
 
 const largest = len(bufferSizes) - 1
@@ -57,8 +60,8 @@ func (b *buffer) free() {
 	b.forget()
 }
 
-// forget drops the memory without pooling it, because another goroutine may still be reading it.
-// Only free may be called afterwards.
+// forget is like free, but doesn't return the memory to the pool. Use it when another goroutine may
+// still be reading the bytes. Afterwards, free is the only method that may be called.
 func (b *buffer) forget() {
 	if b.class == largest {
 		<-largeBuffers
@@ -77,9 +80,9 @@ func (b *buffer) consume(n int) {
 	}
 }
 
-// room moves the pending bytes to the front and returns the free space after them. It grows the
-// buffer, if necessary, to a capacity of need bytes, including the pending ones. need must not
-// exceed maxAssembled.
+// room returns the free space for the next read, after moving the unconsumed bytes to the front. If
+// necessary, it first grows the buffer to a total size of at least need bytes. The argument must
+// not exceed maxAssembled.
 func (b *buffer) room(need int) []byte {
 	if class := classFor(max(need, b.end-b.start+1)); class > b.class {
 		b.resize(class)
@@ -97,8 +100,9 @@ func (b *buffer) recordRead(n int) {
 	b.adapt(b.end)
 }
 
-// adapt picks the size class for the next read. high is the offset up to which the last read filled
-// the buffer.
+// adapt resizes the buffer to suit the traffic, given how many of its bytes were in use after the
+// last read. The buffer grows if it was full, and shrinks if it has been mostly empty for many
+// reads in a row.
 func (b *buffer) adapt(high int) {
 	switch {
 	case high == len(b.bytes):

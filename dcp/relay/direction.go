@@ -15,8 +15,9 @@ import (
 const (
 	// quiet is how long a direction must be idle before it releases the memory of its buffer.
 	quiet = time.Second
-	// streamFrom is the threshold for streaming. A frame of which this many bytes have yet to be
-	// read is streamed instead of assembled, even if it would fit into the buffer.
+	// streamFrom decides how an incomplete frame is forwarded. If at least this many of its bytes
+	// have yet to be read, they are passed on as they arrive, even if the whole frame would fit into
+	// the buffer. Otherwise the relay normally waits for the whole frame.
 	streamFrom = 64 << 10
 )
 
@@ -79,16 +80,17 @@ func (d *direction) run(ctx context.Context) error {
 	}
 }
 
-// fill makes room for need bytes, including the pending ones, and then does one read of at most
-// limit bytes into the buffer.
+// fill reads from the socket once, and appends at most limit bytes to the buffer. It first grows
+// the buffer, if necessary, to a total size of need bytes.
 func (d *direction) fill(need, limit int) error {
 	n, err := d.read(need, limit)
 	d.buf.recordRead(n)
 	return d.readFailure(err, len(d.buf.pending()) > 0)
 }
 
-// copy does one read of at most n bytes of a frame, and writes them to out, or discards them if out
-// is nil. It returns the number of bytes read. The buffer must be empty.
+// copy forwards the next piece of a long frame. It reads once, at most n bytes, and writes them to
+// the given outlet, or discards them if the outlet is nil. It returns the number of bytes read. It
+// uses the buffer as scratch space, so the buffer must be empty.
 func (d *direction) copy(n int, out *outlet) (int, error) {
 	got, err := d.read(0, n)
 	if err != nil {
@@ -103,9 +105,12 @@ func (d *direction) copy(n int, out *outlet) (int, error) {
 	return got, nil
 }
 
-// read does one read of at most limit bytes into the space after the pending bytes. The caller
-// decides what to do with the new bytes. While the direction holds memory that it could release, a
-// read deadline detects when the peer goes idle.
+// read reads at most limit bytes from the socket into the buffer's free space, after growing the
+// buffer to need bytes if necessary. It doesn't add the bytes to the buffer's contents; that is up
+// to the caller.
+//
+// If the peer goes idle during the wait, read shrinks the buffer and closes the splice pipe to save
+// memory, and then keeps waiting.
 func (d *direction) read(need, limit int) (int, error) {
 	for {
 		space := d.buf.room(need)
@@ -132,8 +137,8 @@ func (d *direction) receive(p []byte) (int, error) {
 	return d.src.Read(p)
 }
 
-// arm sets the read deadline that detects an idle peer, or clears it if there is no
-// memory to release.
+// arm sets a read deadline, so that we notice when the peer goes idle and can give back a grown
+// buffer or the splice pipe. If we hold neither, it clears the deadline instead.
 func (d *direction) arm(now time.Time) error {
 	switch wanted := !d.buf.isSmallest() || d.splicer.hasPipe(); {
 	case wanted && d.deadline.Sub(now) < d.r.quiet/2:

@@ -1,23 +1,26 @@
-// Package relay is the data path of a replication: it moves frames between the sockets to the
-// consumer's and the producer's KV nodes, and hands a few control frames to a [Decider].
+// Package relay is the data path of a replication: it forwards frames between a socket to the
+// consumer's KV node and a socket to the producer's, and shows a few control frames to a [Decider].
 //
-// A replication is two byte streams, one per direction. For each, a goroutine reads into a buffer,
-// walks the frame headers, and passes on whole runs of frames with one write; no frame is decoded,
-// copied or allocated on the way. A [Table], indexed by magic and opcode, says which frames pass,
-// which are dropped, and which a [Decider] is asked about. When the decider is called, everything
-// read before the frame has been written, and the frame itself is written only after the decider
-// has returned: so the bookkeeping for a frame is done before anyone can observe its effect.
+// Each of the two directions has a goroutine that reads into a buffer, scans the frame headers, and
+// forwards many frames with one write. No frame is decoded, copied or allocated on the way. A
+// [Table] says, for each magic and opcode, whether to forward the frame, drop it, or ask the
+// [Decider].
+//
+// The decider is called after all earlier frames have been written, and the frame in question is
+// only written once the decider has returned. The decider can thus update its state before any node
+// sees the frame.
 //
 // Guarantees:
 //
-//   - Frames of one direction keep their order. [Relay.Inject] adds frames at frame boundaries
-//     only, in the order of the calls, whether the direction is idle or busy.
-//   - Back-pressure is TCP's: a direction that cannot write does not read. Each direction has one
-//     buffer, which is small while idle and grows up to [MaxBuffer]. Only a few directions in a
-//     process can have a buffer of that size at a time. Frames larger than the buffer are streamed
-//     through it. Between two TCP sockets on Linux, long frames do not enter the buffer at all:
-//     their headers are peeked at, and the kernel moves them. With [UnderTLS], a direction also
-//     borrows buffers for encrypted records while it is busy.
+//   - Frames keep their order within each direction. [Relay.Inject] adds the caller's own frames
+//     between them, in the order of the calls, whether the direction is idle or busy.
+//   - TCP provides the back-pressure: a direction that cannot write stops reading.
+//   - Memory is bounded. Each direction has one buffer, which is small while idle and grows up to
+//     [MaxBuffer]. Only a few buffers in a process can have that size at a time. Frames larger than
+//     the buffer pass through it in pieces. With [UnderTLS], a busy direction also borrows buffers
+//     for encrypted records.
+//   - Between two TCP sockets on Linux, long frames bypass the buffer: the relay only peeks at
+//     their headers, and the kernel moves the bytes.
 //   - The relay owns both sockets. It closes them at the first failure of either direction, or when
 //     the context ends, whatever the peers are doing. [Relay.Run] returns that first failure once
 //     all its goroutines have ended.

@@ -12,10 +12,12 @@ import (
 	"time"
 )
 
-// outlet is the writing end of a socket. Two goroutines share it: the direction that forwards
-// frames to the socket, and a goroutine that writes injected frames while that direction is idle. A
-// writer must hold the outlet's write lock, and releases it only at a frame boundary. A
-// new holder writes the injected frames first, so that a busy direction cannot starve them.
+// outlet is the writing end of a socket. Two goroutines write to it. One forwards the frames from
+// the other socket, and the other writes the frames from [Relay.Inject] when there is no traffic to
+// forward.
+//
+// A writer holds the outlet's write lock, and only releases it between frames. Whoever acquires the
+// lock first writes any injected frames, so that heavy traffic can't starve them.
 type outlet struct {
 	side    Side
 	conn    net.Conn
@@ -130,9 +132,9 @@ func (o *outlet) take(ctx context.Context) error {
 	}
 }
 
-// takeWatched is like take, for frames that have no other stall detection. It fails with
-// [ErrStalled] if the write lock is held for a half-written frame, and the socket accepts no bytes
-// for the whole stall timeout.
+// takeWatched acquires the write lock like take, but fails with [ErrStalled] if the socket accepts
+// no bytes for the whole stall timeout. Injected frames need this check. The lock's holder may be
+// in the middle of a frame, waiting to read the rest, and then no write deadline would expire.
 func (o *outlet) takeWatched(ctx context.Context) error {
 	select {
 	case o.writeLock <- struct{}{}:
@@ -158,8 +160,8 @@ func (o *outlet) takeWatched(ctx context.Context) error {
 	}
 }
 
-// drainOrGive writes the injected frames for a new holder of the write lock. If that fails, it
-// releases the lock.
+// drainOrGive must be called right after acquiring the write lock. It writes the queued injected
+// frames, and releases the lock if that fails.
 func (o *outlet) drainOrGive() error {
 	if err := o.drain(); err != nil {
 		o.give()
@@ -250,10 +252,15 @@ func (o *outlet) begin() stallWatch {
 	return stallWatch{o: o, now: now, waiting: now}
 }
 
-// arm sets a write deadline, so that a blocked write returns and judge can check its progress. The
-// deadline is short, so that even a single accepted byte is noticed. A TLS connection does not
-// survive a write timeout, so with TLS each record gets one long deadline. Setting a deadline is
-// costly, so the current one is kept while half of its time remains.
+// arm sets the deadline for the next write. The deadline is much shorter than the stall timeout, so
+// that a blocked write returns regularly and judge can see whether the socket has accepted any
+// bytes.
+//
+// A TLS connection is unusable after a write timeout. If we write to one directly, each record
+// therefore gets the whole stall timeout.
+//
+// Setting a deadline is costly, so arm keeps the current one while enough of it remains: half, for
+// a short deadline.
 func (w *stallWatch) arm() error {
 	o := w.o
 	span := o.stall / 8
@@ -278,8 +285,9 @@ func (w *stallWatch) arm() error {
 	return nil
 }
 
-// judge records the result of a write, which accepted n bytes, and returns a *[Failure] if the
-// caller must give up.
+// judge is called after each write, with the write's results. It returns a *[Failure] if the write
+// has failed or the socket has accepted nothing for the whole stall timeout. Otherwise the caller
+// may keep writing, even after a deadline error.
 func (w *stallWatch) judge(n int, err error) error {
 	w.o.accepted.Add(uint64(n))
 	switch {

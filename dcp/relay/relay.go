@@ -250,25 +250,30 @@ const (
 	ActionAsk
 )
 
-// MaxAskBody is the largest body, in bytes, that a [Decider] gets. All the bodies that a decider
-// needs are short; the longest is a failover log of 25 entries. Only refusals may be longer,
-// because NOT_MY_VBUCKET comes with the map of the whole cluster: for such a refusal the decider
-// gets just the header. Any other [ActionAsk] frame with a longer body is a protocol error.
+// MaxAskBody is the size, in bytes, of the largest frame body that is passed to a [Decider]. The
+// bodies that a decider needs are short; the longest is a failover log of 25 entries.
+//
+// An [ActionAsk] frame with a longer body is a protocol error, unless it is an error response.
+// Those can be long because NOT_MY_VBUCKET includes the cluster map, and the decider then gets just
+// the header.
 const MaxAskBody = 64 << 10
 
 // Decider decides what happens to the frames that a [Table] marks [ActionAsk].
 type Decider interface {
-	// Decide handles a batch of consecutive [ActionAsk] frames read from one side. It sets
-	// verdicts[i] for frames[i]; all start as Pass. Everything read before the batch has been
-	// written to the other side. A refusal with a body longer than [MaxAskBody] comes in a batch of
-	// its own, as a bare header; the verdict applies to the whole frame. Decide may change the
-	// bodies of the other frames in place.
+	// Decide decides whether to forward or drop each frame in a batch of consecutive [ActionAsk]
+	// frames from one side. It sets verdicts[i] for frames[i]; the default is Pass. Everything read
+	// before the batch has already been written to the other side.
 	//
-	// The frames are only valid during the call. If Decide returns an error, however, the relay
-	// never reuses the frames or the verdicts, because a process that Decide called may still be
-	// reading them. Calls for the two sides come from two goroutines and may overlap; those for one
-	// side come in order. An error stops the relay with that error, and nothing of the batch is
-	// passed on. Decide must return when ctx ends, which happens as soon as the relay fails.
+	// Decide may change the frames' bodies in place. An error response with a body longer than
+	// [MaxAskBody] is an exception: it comes in a batch of its own, as a bare header, and the verdict
+	// applies to the whole frame.
+	//
+	// The frames are only valid during the call. If Decide returns an error, the relay stops with
+	// that error and forwards nothing of the batch. It then never reuses the frames or the verdicts,
+	// in case Decide has handed them to a goroutine that is still reading them.
+	//
+	// Calls for one side come in order, but calls for the two sides may overlap. Decide must return
+	// when ctx ends, which happens as soon as the relay fails.
 	Decide(ctx context.Context, side Side, frames []mcbp.Frame, verdicts []Verdict) error
 }
 
@@ -302,12 +307,13 @@ func (t *Table) Action(m mcbp.Magic, op mcbp.Opcode) Action {
 	return t.rows[row(m)][op]
 }
 
-// A direction sets these flag bits on actions in its own copy of the table, so that forwarding a
-// frame still takes only one look-up.
+// These flags mark frames that need extra bookkeeping. They are added to the actions in a private
+// copy of the [Table], so that one look-up per frame yields both the action and the flags.
 const (
 	// actionCount is for frames that [Relay.Controls] counts.
 	actionCount Action = 1 << 7
-	// actionConfirm is for frames that [Confirmed] records.
+	// actionConfirm marks the frames with which a consumer may acknowledge durable writes. Their
+	// seqnos are recorded in [Confirmed].
 	actionConfirm Action = 1 << 6
 	actionMarks          = actionCount | actionConfirm
 )

@@ -22,9 +22,12 @@ const pipeSize = 1 << 20
 // to users whose pipes already take up too much memory.
 const leastPipe = 64 << 10
 
-// splicer moves bytes from one TCP socket to another inside the kernel, through a pipe that exists
-// from its first use until release. It can also look at headers without reading them, so that whole
-// frames can be moved this way.
+// splicer forwards bytes from one TCP socket to another with splice(2), without copying them into
+// our memory. The bytes go through a pipe, which is opened on first use and closed by the method
+// release.
+//
+// A splicer can also peek at a frame's header while leaving it in the socket, so that the whole
+// frame can be forwarded this way.
 type splicer struct {
 	d        *direction
 	src, dst syscall.RawConn
@@ -34,8 +37,8 @@ type splicer struct {
 	open     bool
 	unusable bool // the kernel refused, and would again
 
-	// Input and results of the callbacks. The callbacks are created once, so that moving bytes
-	// allocates nothing.
+	// These fields pass arguments and results to and from the callbacks that we give to
+	// syscall.RawConn. A new closure for each call would allocate, so the callbacks are created once.
 	want     int
 	done     int
 	err      error
@@ -90,8 +93,9 @@ func (s *splicer) splice(from, to int) bool {
 	}
 }
 
-// move moves 1 to n bytes of a frame. If it returns 0 without an error, the kernel cannot do it and
-// the caller has to copy. The caller has the outlet's write lock.
+// move forwards up to n bytes from one socket to the other, and returns how many. A result of 0
+// without an error means that splicing isn't available, and the caller must read and write the
+// bytes itself. The caller must hold the outlet's write lock.
 func (s *splicer) move(n int) (moved int, err error) {
 	if s == nil || s.unusable || !s.acquire() {
 		return 0, nil
@@ -198,10 +202,12 @@ func (s *splicer) peekedHeader() mcbp.Frame {
 	return s.header[:]
 }
 
-// await waits until bytes arrive, and returns the header at their start without consuming it. It
-// returns nil if it can't peek at a whole header, and the caller must then read the bytes. It does
-// not wait for the rest of a partial header: the kernel counts a whole segment against the receive
-// buffer until its last byte is read, so there may be no room for the rest to arrive.
+// await waits until the socket has data, and returns the frame header at its start, leaving the
+// bytes in the socket. If it can't peek at a whole header, it returns nil, and the caller must read
+// the bytes normally.
+//
+// Waiting for the rest of a partial header could hang. The kernel counts a whole segment against
+// the receive buffer until its last byte has been read, so there may be no room for more data.
 func (s *splicer) await() (mcbp.Frame, error) {
 	if s == nil || s.unusable {
 		return nil, nil

@@ -72,8 +72,8 @@ func newTallySet(vbs []uint16) *tallySet {
 	return &s
 }
 
-// weigh returns the size of f, a frame from the producer, or 0 if f is not a request
-// for a vbucket in s.
+// weigh returns how many bytes a frame from the producer adds to [Relay.Tallied]. That is the
+// frame's size if it is a request, other than a NOOP, for a vbucket in the set. Otherwise it is 0.
 func (s tallySet) weigh(f mcbp.Frame) uint64 {
 	vb := f.VBucket()
 	if int(vb/64) >= len(s) || s[vb/64]&(1<<(vb%64)) == 0 || f.IsResponse() || f.Opcode() == mcbp.OpDCPNoop {
@@ -103,7 +103,8 @@ type watchPage struct {
 	counts *[256]atomic.Uint64 // shared with earlier and later sets
 }
 
-// with returns a new set that watches vbs. It reuses the counters of pages that already exist in s.
+// with returns a new set that contains exactly the given vbuckets. The new set shares its counters
+// with s where possible, so a vbucket that is in both keeps its count.
 func (s *watchSet) with(vbs []uint16) *watchSet {
 	if len(vbs) == 0 {
 		return nil
@@ -156,9 +157,9 @@ func (r *Relay) Watch(vbs []uint16) {
 	r.watched.Store(r.watched.Load().with(vbs))
 }
 
-// Seen is the number of requests from the producer for a watched vbucket, excluding NOOPs; 0 if the
-// vbucket is not watched. Only differences between readings are meaningful: counting may have begun
-// before the latest Watch.
+// Seen counts the requests, other than NOOPs, that the producer has sent for a vbucket selected by
+// [Relay.Watch]. It returns 0 for any other vbucket. Watch doesn't necessarily reset the count, so
+// only the difference between two readings is meaningful.
 func (r *Relay) Seen(vb uint16) uint64 {
 	if c := r.watched.Load().counter(vb); c != nil {
 		return c.Load()
@@ -170,24 +171,28 @@ func (r *Relay) Seen(vb uint16) uint64 {
 // acknowledged durable writes. All relays of a consumer share one Confirmed, so the seqnos are kept
 // when a connection ends. The zero value is empty.
 type Confirmed struct {
-	// pages store each vbucket's seqno plus one, so that 0 means unknown. A page covers 256
-	// vbuckets and is allocated on demand.
+	// pages is a two-level table, indexed by the high and the low byte of the vbucket number. Its
+	// inner arrays are allocated on demand. An entry is the seqno plus one, so that 0 can mean
+	// unknown.
 	pages  [256]atomic.Pointer[[256]atomic.Uint64]
 	sealed atomic.Bool
 }
 
 var errSealed = errors.New("the consumer's acknowledgements are no longer forwarded")
 
-// note records a frame from the consumer before it is passed on, and reports whether it may be
-// passed on.
+// note records the seqno that a frame from the consumer acknowledges. It must be called before the
+// frame is forwarded. It returns false after [Confirmed.Seal], and the frame must then not be
+// forwarded.
 func (c *Confirmed) note(f mcbp.Frame) bool {
 	c.raise(f.VBucket(), confirmedBy(f))
 	return !c.sealed.Load() // checked last: either Seal has seen the seqno, or the frame is not forwarded
 }
 
-// confirmedBy returns the seqno up to which the first frame in f confirms durable writes; f may
-// contain further frames. A STREAM_REQ counts with its start seqno, because the replica may have
-// confirmed everything up to there over another process's connections.
+// confirmedBy returns the seqno up to which a consumer's frame acknowledges durable writes. If f
+// holds several frames, only the first counts.
+//
+// A STREAM_REQ is treated as acknowledging its start seqno, because the replica may already have
+// acknowledged everything up to there over another process's connections.
 func confirmedBy(f mcbp.Frame) uint64 {
 	if n := mcbp.HeaderLen + int(f.BodyLen()); n <= len(f) {
 		f = f[:n]
@@ -213,8 +218,8 @@ func (c *Confirmed) raise(vb uint16, seqno uint64) {
 	}
 }
 
-// Seal returns the seqnos of all known vbuckets. From then on, a relay fails when the consumer
-// tries to acknowledge a durable write.
+// Seal stops the consumer's acknowledgements of durable writes: from now on, a relay fails rather
+// than forward one. It returns the recorded seqno of every vbucket that has one.
 func (c *Confirmed) Seal() map[uint16]uint64 {
 	c.sealed.Store(true)
 	all := map[uint16]uint64{}

@@ -14,9 +14,10 @@ const tlsBatch = 256 << 10
 
 var errTLSBacklog = errors.New("too many unsent TLS messages")
 
-// UnderTLS wraps a socket that is about to be passed to [tls.Client] or [tls.Server]. A relay can
-// then read and write many records with one system call, where crypto/tls makes one for each. Until
-// a relay gets the TLS connection, the wrapper changes nothing.
+// UnderTLS makes TLS cheaper for a relay. Use it to wrap a socket before you pass the socket to
+// [tls.Client] or [tls.Server]. A relay can then read or write many TLS records with one system
+// call, whereas crypto/tls makes one call per record. The wrapper has no effect until the TLS
+// connection is given to a relay.
 func UnderTLS(socket net.Conn) net.Conn { return &recordSocket{Conn: socket} }
 
 // recordSocket buffers encrypted records between a TLS connection and its socket. Its buffers come
@@ -30,15 +31,15 @@ type recordSocket struct {
 	draining bool  // Read must not wait for the socket
 	failure  error // an error that came together with data, and is returned next
 
-	// crypto/tls may also write during a read, to answer a key update. That answer is held back
-	// until the next write of data, as TLS 1.3 allows.
+	// These fields need a lock, because crypto/tls may also write from the reading goroutine, to
+	// reply to a key update. We only send that reply with the next data, as TLS 1.3 allows.
 	mu      sync.Mutex
 	holding bool // an outlet does the writing
 	out     []byte
 }
 
-// recordSocketOf returns nil unless conn is a TLS connection over [UnderTLS] that has finished its
-// handshake.
+// recordSocketOf returns the [UnderTLS] wrapper beneath a TLS connection. It returns nil if conn
+// isn't TLS, has no such wrapper, or hasn't finished its handshake.
 func recordSocketOf(conn net.Conn) *recordSocket {
 	if secure, ok := conn.(*tls.Conn); ok {
 		if s, ok := secure.NetConn().(*recordSocket); ok && secure.ConnectionState().HandshakeComplete {
@@ -48,11 +49,14 @@ func recordSocketOf(conn net.Conn) *recordSocket {
 	return nil
 }
 
-// decrypt waits for one TLS record and decrypts it into p, followed by any records that have
-// already arrived, as far as they fit. class is the size class of the direction's buffer. decrypt
-// reads ahead by more than that size, because the direction's buffer would otherwise never fill up
-// and grow. With the smallest class the wait has no deadline, so decrypt borrows no read-ahead
-// buffer.
+// decrypt reads decrypted data into p. It waits for one TLS record, and then adds as much as fits
+// of the records that have already arrived.
+//
+// To save system calls, it reads encrypted data into a read-ahead buffer from the pool. The last
+// argument is the size class of the caller's buffer, which only grows when a read fills it. The
+// read-ahead buffer is therefore one class larger, up to tlsBatch. If the caller's buffer is the
+// smallest, there is no read-ahead: the connection may then stay idle indefinitely, and would tie
+// up the memory.
 func (s *recordSocket) decrypt(secure net.Conn, p []byte, class int) (n int, err error) {
 	if s.failure != nil {
 		return 0, s.failure
@@ -99,8 +103,9 @@ func (s *recordSocket) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// hold makes Write collect records for encrypt to return, instead of sending them. It returns the
-// underlying socket, to which the caller must write those records.
+// hold switches the socket to batched writing. From then on, Write only collects the TLS records,
+// and encrypt returns them. The caller must send them itself, on the underlying socket that hold
+// returns.
 func (s *recordSocket) hold() net.Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,8 +113,9 @@ func (s *recordSocket) hold() net.Conn {
 	return s.Conn
 }
 
-// encrypt returns the TLS records for b, preceded by any records that crypto/tls has written since
-// the last call. The result uses the buffer space if it fits.
+// encrypt encrypts b and returns the TLS records, without sending them. Any records that crypto/tls
+// has written on its own since the last call come first. The last argument is scratch memory, in
+// which the result is built if it fits.
 func (s *recordSocket) encrypt(secure net.Conn, b, space []byte) ([]byte, error) {
 	s.mu.Lock()
 	s.out = append(space[:0], s.out...)

@@ -12,7 +12,8 @@ import (
 // maxBatch is the maximum number of frames that the decider gets at once.
 const maxBatch = 4096
 
-// walk is one pass over the frames in a direction's buffer.
+// walk is the state of one scan through the buffered frames, in which each frame is forwarded,
+// dropped or shown to the [Decider].
 type walk struct {
 	*direction
 	data    []byte
@@ -32,10 +33,12 @@ const (
 	pagesAhead   = 6 * pageSize
 )
 
-// walk handles the frames in the buffer. If the last frame is incomplete and can be streamed, walk
-// also handles the rest of it. It returns how many bytes the buffer must hold before the next call
-// can make progress. Frames that pass have been written by the time it returns, even if it returns
-// an error.
+// walk forwards or drops the frames in the buffer. If the last frame is long and incomplete, walk
+// also reads and handles the rest of it. It returns how many bytes the buffer must hold before it
+// is worth calling walk again.
+//
+// All frames that walk has decided to forward are written before it returns, even if a later frame
+// causes an error.
 func (d *direction) walk(ctx context.Context) (need int, err error) {
 	w := d.pass()
 	w.data = d.buf.pending()
@@ -103,16 +106,14 @@ func (w *walk) run(ctx context.Context) (need int, err error) {
 	}
 }
 
-// passRun advances over consecutive ordinary frames that only need forwarding, as nearly all frames
-// do. The loop in run could handle them too, but takes several times as long. passRun stops at
-// anything special: another action, framing extras, an unknown magic, impossible lengths, or an
-// incomplete frame.
+// passRun is the fast path of the method run, and several times as fast. It advances over
+// consecutive frames that only need forwarding, as nearly all do. It stops at the first frame that
+// is incomplete or malformed, has framing extras, or has an action other than ActionPass.
 //
-// Nearly all its time is spent waiting for memory, because the offset of a header is known only
-// once the previous header has been read. So it prefetches: a short way ahead, to bring the next
-// short frames into the cache, and once per page far ahead, to have that page's address translated.
-// That saves a third of the time for frames of 64 bytes to 1 KiB, and costs nothing for longer
-// ones.
+// The loop mostly waits for memory, because it must read one header to find the next. So it
+// prefetches at two distances. A read a short way ahead brings the next short frames into the
+// cache. Once per page, a read far ahead gets that page's address into the TLB. This saves a third
+// of the time for frames of 64 bytes to 1 KiB, and costs nothing for longer ones.
 func (w *walk) passRun() {
 	data := w.data
 	pos := w.pos
@@ -167,8 +168,8 @@ func (w *walk) count(f mcbp.Frame, action Action) {
 	}
 }
 
-// publish makes the counts visible. It runs before the frames are written, so that nobody sees
-// their effect before they are counted.
+// publish adds the frames counted during this scan to the relay's shared counters. It is called
+// before the frames are written, so that the counters never lag behind what the peer has received.
 func (w *walk) publish() {
 	w.meter.frames.Add(w.seen)
 	if w.controls > 0 {
@@ -207,7 +208,8 @@ func (w *walk) ask(ctx context.Context) error {
 	return nil
 }
 
-// decide passes the batch to the decider and returns its verdicts.
+// decide calls the [Decider] for the frames in w.batch, and returns whether to forward or drop each
+// of them.
 func (w *walk) decide(ctx context.Context) ([]Verdict, error) {
 	if cap(w.verdicts) < len(w.batch) {
 		w.verdicts = make([]Verdict, len(w.batch))
@@ -221,14 +223,14 @@ func (w *walk) decide(ctx context.Context) ([]Verdict, error) {
 	return verdicts, nil
 }
 
-// isRefusal reports whether f is a response of which only the status matters, because its body is
-// just an explanation or the cluster map.
+// isRefusal reports whether f is an error response, other than a rollback. Only its status matters,
+// because its body is just an explanation or the cluster map.
 func isRefusal(f mcbp.Frame) bool {
 	return f.IsResponse() && f.Status() != mcbp.StatusSuccess && f.Status() != mcbp.StatusRollback
 }
 
-// askByHeader handles a refusal that is too long to assemble, by passing only its header to the
-// decider. It returns the action for the whole frame.
+// askByHeader asks the [Decider] about an error response whose body is longer than MaxAskBody. The
+// decider only gets the header. askByHeader returns whether to forward or drop the whole frame.
 func (w *walk) askByHeader(ctx context.Context, f mcbp.Frame, action Action) (Action, error) {
 	if err := w.flush(ctx); err != nil {
 		return 0, err
@@ -282,20 +284,23 @@ func (w *walk) flush(ctx context.Context) error {
 	return w.out.write(run)
 }
 
-// skip drops n bytes. Everything before them has been written.
+// skip drops the next n bytes instead of forwarding them. The caller must first have flushed all
+// earlier frames.
 func (w *walk) skip(n int) {
 	w.pos += n
 	w.sent = w.pos
 }
 
-// pause ends the pass because the current frame is incomplete.
+// pause ends the scan at an incomplete frame. It writes out the frames before it, and leaves the
+// incomplete one in the buffer until more bytes have been read.
 func (w *walk) pause(ctx context.Context) error {
 	err := w.flush(ctx)
 	w.buf.consume(w.pos)
 	return err
 }
 
-// refuse ends the relay because of the current frame, after passing on everything before it.
+// refuse is called when the current frame violates the protocol. It forwards the frames before it,
+// and returns the error that ends the relay.
 func (w *walk) refuse(ctx context.Context, reason error) error {
 	if err := w.flush(ctx); err != nil {
 		return err
@@ -303,9 +308,12 @@ func (w *walk) refuse(ctx context.Context, reason error) error {
 	return &Failure{Side: w.from, Err: reason}
 }
 
-// stream forwards the current frame without assembling it, and then any long frames that directly
-// follow. missing is the number of the frame's bytes that have not arrived yet. stream holds the
-// write lock from the first byte of a frame to the last, so that nothing is injected in the middle.
+// stream forwards the current frame in pieces as they arrive, instead of collecting it in the
+// buffer. It does the same for any long frames that directly follow. The last argument is the
+// number of the frame's bytes that have yet to be read.
+//
+// The write lock is held from the first byte to the last, so that no injected frame lands in the
+// middle of a frame.
 func (w *walk) stream(ctx context.Context, missing int) error {
 	w.publish()
 	if err := w.out.take(ctx); err != nil {
@@ -320,10 +328,13 @@ func (w *walk) stream(ctx context.Context, missing int) error {
 	return w.moveLongFrames(missing)
 }
 
-// streamNext waits for the frame that follows a streamed frame. If the new frame is long too, it is
-// streamed without even its header entering the buffer. Otherwise streamNext returns how many bytes
-// may be read into the buffer. If the frame's length is still unknown, that is only a header,
-// because the body of a long frame should bypass the buffer. The buffer must be empty.
+// streamNext waits for the next frame after a long one, and tries to keep it out of the buffer in
+// case it is long too. The buffer must be empty. streamNext peeks at the header, and returns how
+// many bytes the caller may read into the buffer:
+//
+//   - 0 if the frame is long. streamNext has then forwarded it.
+//   - MaxBuffer if the frame is short or needs special handling.
+//   - The length of a header if peeking failed, because the body may yet turn out to be long.
 func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	h, err := d.splicer.await()
 	switch {
@@ -343,12 +354,14 @@ func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	return 0, w.moveLongFrames(0)
 }
 
-// runLength is how many bytes of long frames are moved at once if they have arrived. It matches the
-// size of the pipe: longer runs make fewer and fuller packets.
+// runLength is the number of bytes up to which consecutive long frames are combined into one
+// transfer, if they have already arrived. Larger transfers make fewer and fuller packets. The value
+// is the size of the splice pipe.
 const runLength = 1 << 20
 
-// moveLongFrames moves the rest of the current frame, and any long frames that directly follow it,
-// as they arrive. The caller holds the write lock.
+// moveLongFrames forwards the remaining bytes of the current frame as they arrive, and then any
+// long frames that directly follow. It splices them if it can, and otherwise copies them. The
+// caller must hold the write lock.
 func (w *walk) moveLongFrames(left int) error {
 	for {
 		left += w.extend(left)
@@ -366,9 +379,10 @@ func (w *walk) moveLongFrames(left int) error {
 	}
 }
 
-// extend finds and counts the long frames that have arrived after the current run, and returns
-// their total length. left is the number of bytes that remain in the run. extend stops early if
-// injected frames are waiting for the run to end.
+// extend looks for more long frames to add to the transfer in progress, whose remaining length is
+// the argument. It peeks at the headers that follow in the socket, counts each long frame in the
+// statistics, and returns their total length. It adds nothing further once injected frames are
+// waiting, because they can only be written after the transfer.
 func (w *walk) extend(left int) (more int) {
 	for left+more < runLength && !w.out.hasInjected() {
 		h := w.splicer.peek(left + more)
@@ -386,8 +400,9 @@ func (w *walk) extend(left int) (more int) {
 	return more
 }
 
-// longFrame returns the length of the frame with header h if it passes and is long enough to
-// stream, and otherwise 0.
+// longFrame checks whether the frame with header h can bypass the buffer: it must be at least
+// streamFrom bytes long, and only need forwarding. If so, longFrame returns the frame's length, and
+// otherwise 0.
 func (w *walk) longFrame(h mcbp.Frame) int {
 	n, err := mcbp.FrameLen(h, w.r.cfg.MaxBody)
 	if err != nil || n < streamFrom || w.table.rows[row(h.Magic())][h.Opcode()]&^actionMarks != ActionPass {

@@ -17,9 +17,9 @@ const ReasonKey = "reason"
 // IncompleteHeader marks an incomplete response. Its value is the reason, as a quoted ASCII string.
 const IncompleteHeader = "Shearpin-Incomplete"
 
-// WarningHeader is set on a response if the store's format was raised while the request ran, so
-// that older releases can no longer open the store. It can be set even if the request has failed.
-// Its value is the warning, as a sentence in ASCII.
+// WarningHeader is a response header that warns that older releases can no longer open the
+// manager's store, because the store was upgraded to a newer format during the request. It can be
+// set even if the request has failed. Its value is the warning, as a sentence in ASCII.
 const WarningHeader = "Shearpin-Warning"
 
 // Current can be used in place of an ID to refer to the running rebalance.
@@ -52,9 +52,9 @@ type RebalanceRequest struct {
 	// nothing else. It can only be combined with Buckets and Force, and a request for a plan
 	// doesn't accept it.
 	RebuildOnly bool `json:"rebuild_only,omitempty"`
-	// AllowExpiry accepts that the moves make documents expire early. That happens in a bucket
-	// whose default collection has a higher maximum TTL than the bucket itself, because new copies
-	// apply the bucket's limit to that collection's older documents.
+	// AllowExpiry lets the rebalance run even if it would make documents expire early. That risk
+	// arises if a bucket's default collection has a higher maximum TTL than the bucket itself. A
+	// newly built copy then applies the bucket's lower limit to the collection's older documents.
 	AllowExpiry bool `json:"allow_expiry,omitempty"`
 }
 
@@ -169,15 +169,15 @@ type AddBack struct {
 
 // AddedBack is the result of adding a node back.
 type AddedBack struct {
-	// Was is the node's membership before the request. If the node was already active, there was
-	// nothing to add back, and the request has only applied its option DiscardDiverged.
+	// Was is the membership state that the node had before the request. If that is active, the node
+	// didn't need adding back, and only the request's option DiscardDiverged has taken effect.
 	Was cluster.Membership `json:"was,omitempty"`
 	// DiscardDiverged means that the next rebalance may delete copies with data that
 	// their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// Diverged says in words how many changes exist only on the node's diverged copies, and not on
-	// their actives. It only covers the buckets in which a rebalance has already compared the
-	// copies. The status reports the same numbers in structured form.
+	// Diverged is a message that says how many changes the node's copies have that the active copies
+	// lack. It only covers buckets whose copies a rebalance has already compared. The status has the
+	// same numbers in structured form.
 	Diverged string `json:"diverged,omitempty"`
 }
 
@@ -193,8 +193,9 @@ type Maintenance struct {
 	*cluster.Maintenance
 }
 
-// Adopt is the body of a request to copy a bucket's map from its nodes into the store. Without
-// lists the nodes that don't have to answer.
+// Adopt is the body of a request to recover a bucket's vbucket map from its nodes and save it in
+// the store. The request fails if a node that may have a newer map doesn't respond, unless the
+// field Without lists that node.
 type Adopt struct {
 	Without []string `json:"without,omitempty"`
 }
@@ -229,22 +230,22 @@ type Managers struct {
 	Standbys []Manager `json:"standbys"`
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int `json:"missing,omitempty"`
-	// MissingURLs has the configured URLs of the managers that are counted in Missing. It is empty
-	// if a running manager doesn't know its own URL, because any of the URLs could then be that
-	// manager's. It is also empty if the leader is older than 1.3.
+	// MissingURLs lists the configured URLs of the managers that the field Missing counts. It is
+	// empty if they can't be identified, which happens if one of the running managers doesn't know
+	// which URL is its own. It is also empty if the leader is older than release 1.3.
 	MissingURLs []string `json:"missing_urls,omitempty"`
 
 	Etcd []EtcdMember `json:"etcd"`
 	// EtcdPeers lists the peer URLs of etcd's actual members, whereas Etcd lists the configured
 	// endpoints. It is empty if etcd doesn't report its members.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`
-	// EmptyStore means that the store has no buckets and all agents reject this manager. That
-	// suggests that this manager uses the wrong store or a wiped one, and that the cluster may
-	// already have another leader.
+	// EmptyStore warns that this manager's store is probably the wrong one or has been wiped: the
+	// store has no buckets, and all agents reject this manager. The cluster may already have another
+	// leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
-	// LostButAnswering lists the nodes whose addresses accept connections, although a disaster
-	// recovery has declared those nodes lost in the last 30 days. If the old machine is running
-	// again, clients that reach it read old data, and their writes are lost.
+	// LostButAnswering lists nodes that were declared lost in a disaster recovery in the last 30
+	// days, but whose addresses accept connections again. That is dangerous if it is the old machine:
+	// clients that reach it read old data, and their writes are lost.
 	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
 	// Strays are managers that are running, but don't belong to the cluster. They are not in
 	// Standbys.
@@ -283,8 +284,9 @@ type Manager struct {
 type EtcdMember struct {
 	Endpoint string `json:"endpoint"`
 	Version  string `json:"version,omitempty"`
-	// Problem is why the member can't be used. Full means that etcd has no space left. Outdated
-	// means that its version is older than the oldest supported one.
+	// Problem says why the etcd member can't be used. The flags identify two problems: Full means
+	// that etcd has no space left, and Outdated means that the member's etcd version is too old to be
+	// supported.
 	Problem  string `json:"problem,omitempty"`
 	Full     bool   `json:"full,omitempty"`
 	Outdated bool   `json:"outdated,omitempty"`
@@ -314,9 +316,9 @@ type Configuration struct {
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// ManagerCertificate is a certificate chain that has expired, or will expire within two weeks. It
-// is either one of a manager's own chains, or the chain that an etcd member presents. In the second
-// case, Key names the member's endpoint, as in etcd.endpoints[0].certificate.
+// ManagerCertificate describes a certificate chain that has expired, or will expire within two
+// weeks. The chain belongs either to a manager or to an etcd member. For an etcd member, the field
+// Key identifies the endpoint, as in etcd.endpoints[0].certificate.
 type ManagerCertificate struct {
 	cluster.CertificateExpiry
 	// Manager is the name of the manager. It is empty if the store isn't in etcd.
@@ -405,10 +407,12 @@ type Problem struct {
 	// Documents is set if a request was refused because it didn't confirm the deletion of
 	// documents. It is the number of documents that the request would have deleted.
 	Documents *uint64 `json:"documents,omitempty"`
-	// Unsafe is what a refused failover would lose. Text may list only the first few of these
-	// vbuckets.
+	// Unsafe is set if a failover was refused because it could lose data. It lists all the vbuckets
+	// at risk, whereas the message in Text may list only the first few.
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
-	// Leader is the URL of the manager that leads, if a standby knows it.
+	// Obstacle says why the manager isn't the leader, and is only set if Code is CodeNotLeader.
+	// Managers older than release 1.3 don't send this field; the Go client then infers it from the
+	// message in Text.
 	Leader string `json:"leader,omitempty"`
 	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader. Managers older
 	// than 1.3 don't send it, so the Go client derives it from their Text.

@@ -25,8 +25,8 @@ import (
 // Client talks to one manager, or to the leader among several. Safe for concurrent use.
 type Client struct {
 	managers []manager
-	// last, modulo the number of managers, is the index of the manager to ask first. It advances
-	// whenever that manager is down or isn't the leader.
+	// last selects the manager to try first; take it modulo len(managers) for the index. It is
+	// incremented whenever that manager turns out to be down or not the leader.
 	last *atomic.Int64
 	// reason says why changes are being made: see [Client.WithReason]. Unless it is empty, it is
 	// sent with every request.

@@ -86,11 +86,11 @@ func isTemporary(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
-// reportUnlessPending returns the final report of the interrupted rebalance id. It returns nil if
-// that rebalance is still pending, which means that a manager will resume it.
+// reportUnlessPending returns the final report of an interrupted rebalance, or nil if a manager has
+// yet to resume that rebalance.
 //
-// A resumed rebalance gets a new ID, and has the original ID in RetryOf. So the result is the
-// newest report that has id in either field.
+// A resumed rebalance runs under a new ID, and its report has the original ID in RetryOf. So this
+// returns the newest report whose ID or RetryOf matches.
 func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err

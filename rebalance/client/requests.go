@@ -96,8 +96,9 @@ func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error
 	return c.Do(ctx, http.MethodPut, Prefix+"/restoring", mark, nil)
 }
 
-// SetReplacement records an unfinished replacement of machines, during which no machine gets
-// permission to stop. An empty value clears the record. Since 1.2.
+// SetReplacement records that machines of the cluster are being replaced. Until the record is
+// cleared, the manager refuses any machine that asks for permission to stop its engine. An empty
+// value clears the record. Since 1.2.
 func (c *Client) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
 	return c.Do(ctx, http.MethodPut, Prefix+"/replacement", replacement, nil)
 }
@@ -195,7 +196,8 @@ func (c *Client) EditThrottle(ctx context.Context, edit ThrottleEdit) (cluster.T
 	return call[cluster.Throttle](ctx, c, http.MethodPatch, "/throttle", edit)
 }
 
-// PendingRetry returns the pending retry of a failed rebalance, or nil if there is none.
+// PendingRetry returns the pending retry of a failed rebalance. If there is none, the result's
+// State is [cluster.RetryNotPending].
 func (c *Client) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error) {
 	return get[*cluster.PendingRetry](ctx, c, "/retry")
 }
@@ -365,10 +367,10 @@ func (c *Client) KeepCopy(ctx context.Context, bucket string, choice cluster.Cop
 	return call[Started](ctx, c, http.MethodPost, path("/buckets", bucket, "keep-copy"), choice)
 }
 
-// PromoteKept makes diverged copies active, and returns them. These are copies that the janitor has
-// kept because they have changes that their actives lack. Without promotion.Confirm, it fails with
-// [CodeNotConfirmed], and the error says how many changes exist only on the diverged copies, and
-// how many only on the actives.
+// PromoteKept makes diverged copies active, and returns them. A copy has diverged if it has changes
+// that the active copy lacks, and the janitor keeps such copies for that reason. Unless the request
+// sets Confirm, it fails with [CodeNotConfirmed]. The error then says how many changes exist only
+// on the diverged copies, and how many only on the current actives.
 func (c *Client) PromoteKept(ctx context.Context, bucket string, promotion cluster.KeptPromotion) (cluster.Divergence, error) {
 	return call[cluster.Divergence](ctx, c, http.MethodPost, path("/buckets", bucket, "promote-kept"), promotion)
 }

@@ -23,10 +23,10 @@ type AgentConfig struct {
 	// it instead of Engine, and logs in with SCRAM. It should be one of the engine's system ports,
 	// whose connections applications can't use up.
 	Local string
-	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, a
-	// newly started engine only counts as up once it completes a handshake on that port. A check of
-	// the address in Local isn't enough, because that port answers even if the engine has no
-	// certificate yet.
+	// LocalTLS is the host:port of one of the engine's TLS ports on this machine. If it is set, the
+	// agent doesn't report a newly started engine as up until a TLS handshake on that port succeeds.
+	// The plain-text port in the field Local can't show that, because it responds even before the
+	// engine has its certificate.
 	LocalTLS string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent
 	// reports the machine's memory, and the free space of the disks that hold the buckets. That
@@ -76,16 +76,15 @@ type AgentConfig struct {
 	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
-	// AfterAdmission is called when the agent has enabled client traffic on a bucket, and before
-	// the manager learns of that. It may be nil.
+	// AfterAdmission is called when the agent has enabled client traffic on a bucket, before it tells
+	// the manager. It may be nil.
 	//
-	// The callback helps to protect applications from outdated data. A restarted engine serves
-	// reads, touches and deletions even before traffic is enabled, when its copies may still be
-	// outdated. To prevent that, a program can keep applications away from a restarted engine, and
-	// let them in again from this callback.
+	// Use it to protect applications from outdated data. A restarted engine serves reads, touches and
+	// deletions even before traffic is enabled, while its copies may still be outdated. A program can
+	// therefore block access to an engine when it restarts, and lift the block in this callback.
 	//
-	// Calls may overlap. If the agent dies just after it has enabled traffic, the call is never
-	// made.
+	// Calls may overlap. If the agent dies just after it has enabled traffic, the callback is never
+	// called.
 	AfterAdmission func(ctx context.Context, bucket string)
 	// Expiries returns when the certificates on the agent's machine expire, so that the manager's
 	// status can warn of that. It is called every few seconds, and must not block. It may be nil.

@@ -37,27 +37,29 @@ type AutoFailoverSettings struct {
 	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt:
 	// 1 s to 24 h, by default 1 min, or [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
-	// AddBackAfter is how long a node that was failed over automatically must have been healthy
-	// again before it is added back automatically: 1 s to 24 h, or [Never], which is the default.
-	// The delay doubles with each further failover of the same node within a day.
+	// AddBackAfter turns on the automatic return of nodes that were failed over automatically. It is
+	// how long such a node must be healthy before the manager adds it back: 1 s to 24 h, or [Never],
+	// the default. The delay doubles with each further failover of the same node within a day.
 	//
-	// Setting AddBackAfter also gives engines time to restart: an engine that is warming up or
-	// shutting down is not failed over until it has been down for 2 min.
+	// Setting AddBackAfter has a second effect, which gives engines time to restart. An engine that
+	// is warming up or shutting down is not failed over until it has been down for 2 min.
 	AddBackAfter Seconds `json:"add_back_after_s,omitempty"`
-	// KeepDurable refuses a failover unless enough copies are left to guarantee that no durable
-	// write is lost. It is true by default.
+	// KeepDurable makes the manager refuse an automatic failover if too few copies are left to
+	// guarantee that every durable write survives. It is true by default.
 	KeepDurable *bool `json:"keep_durable,omitempty"`
-	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is
-	// true by default.
+	// StopRebalance lets the manager stop a running rebalance when a node needs to be failed over.
+	// Otherwise the failover waits until the rebalance has ended. It is true by default.
 	StopRebalance *bool `json:"stop_rebalance,omitempty"`
 	// DiskPeriod lets a bad disk lead to a failover. A node counts as down if its disk has been
 	// failing for 60 % of this period, or has been hanging for the whole period. The range is 5 s
 	// to 1 h. The default is [Never], which means that a bad disk causes no failover.
 	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
-	// HandOver turns handovers on. When a node announces a clean stop of its engine, the manager
-	// moves the node's actives to other nodes and fails it over, and adds it back once it has
-	// restarted. HandOver needs AddBackAfter to be set, and is false by default. When a manager
-	// reports its settings, it omits this field if it is false.
+	// HandOver lets a node hand over its active vbuckets before its engine is stopped cleanly. When
+	// the node announces the stop, the manager moves the actives to other nodes and fails the node
+	// over. It adds the node back after the restart, so AddBackAfter must be set too.
+	//
+	// HandOver is false by default. A false value is omitted from the settings that a manager
+	// reports.
 	HandOver *bool `json:"hand_over,omitempty"`
 }
 
@@ -86,18 +88,18 @@ type Rebuild struct {
 	Obstacle string `json:"obstacle,omitempty"`
 }
 
-// Return describes the automatic return of a failed-over node: the manager adds the node back, and
-// then runs a rebalance to give it its share of the copies again.
+// Return is the progress of bringing a failed-over node back into the cluster automatically. The
+// manager first adds the node back, and then runs a rebalance to move vbuckets onto it again.
 type Return struct {
 	Node string `json:"node"`
-	// At is the earliest time at which the add-back can start. It is zero while the node is
-	// unhealthy, and while Running is set.
+	// At is the earliest time at which the manager may start to add the node back. It is zero while
+	// the node is unhealthy, and while the return is in progress, which the field Running shows.
 	At      time.Time `json:"at,omitzero"`
 	Running bool      `json:"running,omitempty"`
 	// Obstacle says why the node is not added back even if it is up.
 	Obstacle string `json:"obstacle,omitempty"`
-	// Manual means that the obstacle may not go away by itself, so that an operator may have to
-	// act. The status only suggests commands for this node if Manual is set.
+	// Manual means that the problem described in Obstacle may not go away by itself, so an operator
+	// may have to act. Only then does the status suggest commands for this node.
 	Manual bool `json:"manual,omitempty"`
 	// Planned means that the node is expected to be away, because it has handed its actives over
 	// for a clean stop. It is set for 2 min after the handover, and while the node is being added
@@ -115,8 +117,9 @@ type Incident struct {
 	// Refused is why the manager most recently refused to fail the nodes over. It is empty if the
 	// nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
-	// Planned means that the failover was part of a handover before a clean stop, rather than a
-	// reaction to a fault. If Refused is set too, the handover was declined or incomplete.
+	// Planned means that the nodes were not faulty: they asked to hand over their active vbuckets
+	// before a clean stop, and the failover was part of that. If Refused is set too, the handover was
+	// declined or not completed.
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
@@ -139,9 +142,9 @@ type AutoFailoverDecision struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
 	Reason string `json:"reason,omitempty"`
-	// Waiting lists the buckets in which the nodes can't be failed over safely. Those buckets wait
-	// for the nodes to return, while the failover goes ahead in the other buckets. Waiting is empty
-	// if the reason in Refused applies to the whole cluster, rather than to particular buckets.
+	// Waiting lists the buckets for which the failover was refused as unsafe. They wait for the nodes
+	// to return, while the nodes are failed over in all other buckets. Waiting is empty if the
+	// failover was refused for the whole cluster.
 	Waiting []string  `json:"waiting,omitempty"`
 	At      time.Time `json:"at"`
 }
@@ -217,7 +220,9 @@ func RefusalOf(err error) AutoFailoverRefusal {
 	return RefusedOther
 }
 
-// refusal returns the refusal code for the worst of the possible losses.
+// refusal returns the reason to report when an automatic failover is refused because it could lose
+// changes. If vbuckets are at risk for different reasons, the most serious wins: an incomplete
+// copy, then a stale copy, then the possible loss of a durable write.
 func (e *UnsafeFailover) refusal() AutoFailoverRefusal {
 	worst := RefusedDurableMajority
 	for _, losses := range e.Incomplete {

@@ -8,8 +8,8 @@ import (
 
 // BackupAttempt is what a backup command reports to the manager about one bucket.
 type BackupAttempt struct {
-	// Complete marks a successful backup: it holds the UUID of the bucket whose documents were
-	// saved. It is empty if the backup has failed.
+	// Complete is set if the backup has succeeded, and empty if it has failed. Its value is the UUID
+	// of the bucket that was backed up.
 	Complete string `json:"complete,omitempty"`
 	// Error says what went wrong. It is required unless Complete is set.
 	Error string `json:"error,omitempty"`
@@ -25,17 +25,17 @@ type BackupStatus struct {
 	Error  string    `json:"error,omitempty"`
 }
 
-// Restoring marks a cluster into which another cluster's backup has been partly restored. A restore
-// of a whole cluster is normally refused if the cluster has documents. The mark allows the same
-// restore to be repeated, although its first attempt has left documents there.
+// Restoring records that the restore of another cluster's backup into this cluster is unfinished.
+// Normally a whole cluster can only be restored into a cluster without documents. This record lets
+// an interrupted restore be run again, although its first attempt has already written documents.
 type Restoring struct {
 	// From is the UUID of the cluster that was backed up; empty if no restore is unfinished.
 	From string `json:"from,omitempty"`
 	// Folder is the absolute path of the folder with the backups that are being restored. The path
 	// is on the machine that ran the restore. It may be empty.
 	Folder string `json:"folder,omitempty"`
-	// Buckets lists the buckets whose restore has failed. It is only set once everything else has
-	// been restored.
+	// Buckets lists the buckets that could not be restored. It stays empty until the restore has
+	// finished everything but these buckets.
 	Buckets []string `json:"buckets,omitempty"`
 }
 

@@ -17,8 +17,8 @@ var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 type AdoptIncompleteError struct {
 	Bucket string
 	Nodes  []string
-	// Without lists the nodes that the caller has declared to be gone, with rebalance.AdoptWithout.
-	// The field Nodes, above, lists the other nodes that did not answer.
+	// Without lists the nodes that the caller chose to ignore, with rebalance.AdoptWithout. They are
+	// not included in Nodes, which lists the remaining nodes that did not respond.
 	Without []string
 }
 
@@ -57,8 +57,8 @@ type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
-	// Documents means that the node's bucket is not empty. If that bucket had the right number of
-	// vbuckets, the cluster could have taken it over together with its documents.
+	// Documents is true if the bucket on the node contains documents. Only its number of vbuckets
+	// keeps the cluster from using that bucket and its documents.
 	Documents bool
 }
 
@@ -128,8 +128,8 @@ type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
 	Nodes []string
-	// Exists means that the cluster already has a bucket of this name, on other nodes. The
-	// standalone buckets on Nodes then conflict with the cluster's bucket. If Exists is false, they
+	// Exists says what the standalone buckets conflict with. If it is true, they conflict with a
+	// bucket of the same name that the cluster already has on other nodes. If it is false, they
 	// conflict with each other.
 	Exists bool
 }
@@ -155,8 +155,9 @@ func (e *NoSuchVBucketError) Error() string {
 	return fmt.Sprintf("bucket %q has no vb %d: they are numbered from 0 to %d", e.Bucket, e.VB, e.VBuckets-1)
 }
 
-// NoConflictError means that a request to resolve a conflict was refused: either there is no
-// conflict, or the chosen node has none of the conflicting copies.
+// NoConflictError means that a request to choose between conflicting copies of a vbucket was
+// refused. Either the vbucket's copies don't conflict, or the chosen node holds none of those that
+// do.
 type NoConflictError struct {
 	Bucket string
 	VB     uint16
