@@ -35,10 +35,11 @@ type clientPort struct {
 	control   *orchestrator.Control
 }
 
-// open starts to serve the management port. It returns a nil server and no error in two cases. One
-// is that the port is disabled. The other is that the nodes use TLS, but there is no certificate
-// for the port. If the user has configured an address to listen on, a missing certificate is an
-// error instead.
+// open starts the server for the management port. It returns nil, nil if the port is disabled.
+//
+// If the nodes use TLS, the port needs a certificate too. Without one, open logs a warning and
+// returns nil, nil. But if the user has asked for the port by configuring its address, a missing
+// certificate is an error.
 func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	m := p.config.Management
 	if m.Disabled {
@@ -80,8 +81,9 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 
 const loopbackHost = "127.0.0.1"
 
-// listenForClients listens on addr. If addr is empty, it reuses the port that was last advertised
-// to clients, or else picks a free port.
+// listenForClients opens the listener for the management port. If no address is given, it listens
+// on the loopback interface. It then prefers the port that clients were last told to use, and falls
+// back to any free port.
 func (p *clientPort) listenForClients(ctx context.Context, addr string) (net.Listener, error) {
 	var listening net.ListenConfig
 	if addr != "" {
@@ -172,12 +174,14 @@ func (p *clientPort) Login(ctx context.Context, user, password, bucket string) e
 // loginDelay is how long a node may take to check a login before another one is asked too.
 const loginDelay = 250 * time.Millisecond
 
-// askUntilDecided asks one node after another until one accepts the user or refuses the password.
+// askUntilDecided checks a user's credentials by trying them on one node after another. It stops as
+// soon as a node accepts the user, or rejects the password.
 //
-// A restarted node refuses the bucket to all users. So a node's refusal of the bucket only counts
-// if the manager has admitted clients to that node. Even then, the node may have restarted too
-// recently for the manager to know. So the refusal also only counts if no other node accepts the
-// user.
+// A node may also deny access to the bucket. That isn't conclusive, because a node that has just
+// restarted denies it to everybody. So the denial is only returned if both of these hold:
+//
+//   - The manager has already enabled client traffic on that node.
+//   - No other node accepts the user. This covers a restart that the manager hasn't noticed yet.
 func (p *clientPort) askUntilDecided(
 	ctx context.Context, bucket string, servers []string, ask func(ctx context.Context, node engine.Access) error,
 ) error {
@@ -242,11 +246,12 @@ func (p *clientPort) Change(ctx context.Context, bucket string, by mgmt.Author, 
 }
 
 // MayChange implements [mgmt.Collections]. It returns nil if the user may change the bucket's
-// manifest of collections.
+// scopes and collections.
 //
-// For an ordinary request from an application, it is enough that the user has a role that allows
-// the change. Otherwise a node decides: MayChange checks whether the node lets this user set the
-// manifest that the node already has, which changes nothing.
+// For a request from an SDK or an operator, it is enough that the user has a suitable role. If the
+// user has none, or is restoring a backup, MayChange asks a node. It logs in as the user, and tries
+// to set the manifest that the node already has. That tests the permission without changing
+// anything.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string, by mgmt.Author) error {
 	if by == mgmt.Application && p.users.MayChangeCollections(user, password, bucket) {
 		return nil

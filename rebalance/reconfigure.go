@@ -101,8 +101,9 @@ func (c *Cluster) setAccess(config Config) error {
 	return nil
 }
 
-// followNodes adds and changes members to match a configuration. Changes that are refused are tried
-// again the next time.
+// followNodes brings the cluster's members in line with the nodes in a configuration: it adds the
+// missing nodes, and updates the changed ones. If one of these changes is refused, the next call
+// tries it again.
 func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	if len(config.Nodes) == 0 || config.NodesOnlySeed {
 		return nil
@@ -138,8 +139,9 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// movingTogether divides changed into groups that must be updated together. Two nodes are in the
-// same group if one takes the address that the other currently has in members.
+// movingTogether splits the changed nodes into groups, each of which has to be updated atomically.
+// A node that takes over another member's current address is in the same group as that member. For
+// example, two nodes that swap addresses form one group.
 func movingTogether(changed, members []Node) (groups [][]Node) {
 	takes := func(a, b Node) bool {
 		return slices.ContainsFunc(members, func(m Node) bool { return m.Name == b.Name && m.Addr == a.Addr })

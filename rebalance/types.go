@@ -8,8 +8,8 @@ import (
 
 //go:generate go run ../test/aliases
 
-// The types that most programs use. They are aliases, for which go doc shows no fields, so their
-// comments name the important fields.
+// These are the types that most programs use. They are aliases for types in other packages. Since
+// go doc doesn't show the fields of an alias, each comment below names the most important fields.
 
 // Config is the configuration for [Open]. Most programs set these fields:
 //
@@ -148,9 +148,9 @@ type MapSummary = cluster.MapSummary
 // The definition is [cluster.Member].
 type Member = cluster.Member
 
-// FailoverRequest is for [Cluster.Failover]. [cluster.FailoverRequest.Nodes] names all nodes that
-// are down, as a []string. A failover that may lose data needs
-// [cluster.FailoverRequest.AllowUnsafe].
+// FailoverRequest is the argument of [Cluster.Failover]. List the names of all nodes that are down
+// in [cluster.FailoverRequest.Nodes], which is a []string. To allow a failover that may lose data,
+// also set [cluster.FailoverRequest.AllowUnsafe].
 //
 // The definition is [cluster.FailoverRequest].
 type FailoverRequest = cluster.FailoverRequest

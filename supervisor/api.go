@@ -33,7 +33,8 @@ type (
 // restarts keep failing is identified by its last process.
 type Key interface{ ~string | *actors.PID }
 
-// key is a Key: a process, which may be nil, or an ID.
+// key is the non-generic form of a [Key]. If byPID is true, it identifies a child by its process,
+// which may be nil. Otherwise it identifies the child by its ID.
 type key struct {
 	byPID bool
 	pid   *actors.PID
@@ -63,11 +64,17 @@ func StartChildWith(ctx context.Context, sup *actors.PID, arg any) (*actors.PID,
 	return actors.Call[*actors.PID](ctx, sup, adminRequest{kind: evStartWith, arg: arg})
 }
 
-// TerminateChild stops a child and returns when it is dead. The child is not restarted. Its spec
-// stays, unless it is temporary or dynamic. A child that is down, or whose restarts keep failing,
-// stays down. Terminating a dynamic child that is already dead is not an error. Errors:
-// ErrNotFound, including when a child that has an ID is specified by its PID; ErrSimpleOneForOne
-// for an ID under SimpleOneForOne; or those of PID.Call.
+// TerminateChild stops a child, and returns once the child is dead. The child is not restarted, and
+// any pending restart is cancelled. The supervisor keeps the child's spec, unless the child is
+// temporary or was started from a SimpleOneForOne template. It is not an error if the child is
+// already down, or if a SimpleOneForOne child has already died.
+//
+// The errors are:
+//
+//   - ErrNotFound, if there is no such child. That includes passing a PID for a child that has an
+//     ID.
+//   - ErrSimpleOneForOne, if an ID is passed to a SimpleOneForOne supervisor.
+//   - The errors of PID.Call.
 func TerminateChild[K Key](ctx context.Context, sup *actors.PID, child K) error {
 	_, err := sup.Call(ctx, adminRequest{kind: evTerminate, key: keyOf(child)})
 	return err
@@ -99,9 +106,9 @@ func WhichChildren(ctx context.Context, sup *actors.PID) ([]ChildInfo, error) {
 	return l.children, err
 }
 
-// GetChildSpec returns the spec of a child with its defaults filled in; for a dynamic child, the
-// template. Once a temporary child has started, its spec has no start function any more. Errors are
-// those of TerminateChild.
+// GetChildSpec returns a child's spec, with the defaults filled in. Under SimpleOneForOne, that is
+// the template. A temporary child's start function is discarded once the child has started, so the
+// result then lacks it. The errors are the same as for TerminateChild.
 func GetChildSpec[K Key](ctx context.Context, sup *actors.PID, child K) (ChildSpec, error) {
 	return actors.Call[ChildSpec](ctx, sup, specRequest(keyOf(child)))
 }

@@ -37,7 +37,8 @@ type job struct {
 	// left counts the dynamic children that are still alive during the supervisor's shutdown, which
 	// stops them all at once.
 	left int
-	// These fields are used to answer the caller of a jobAPI.
+	// These fields are only used if the job carries out an API call, such as StartChild. They hold
+	// the waiting caller, and the process or error to reply with.
 	caller any
 	pid    *actors.PID
 	failed error
@@ -119,9 +120,12 @@ func newMachine(spec Spec) *machine {
 	}
 }
 
-// step handles ev and returns the resulting actions, in order. Only the last action may produce an
-// immediate follow-up event. The slice belongs to the machine and is valid until the next step. The
-// caller clears each action after performing it, so that nothing keeps dead children in memory.
+// step feeds one event to the machine, and returns the actions that the caller must perform, in
+// order. Some actions have a result that the caller must report at once as the next event, such as
+// starting a child. Such an action is always the last in the slice.
+//
+// The slice is reused by the next step. The caller must zero the actions after performing them, so
+// that they don't keep dead children in memory.
 func (m *machine) step(ev *event, now time.Time) []action {
 	m.now = now
 	m.actions = m.actions[:0]
@@ -178,7 +182,8 @@ func (m *machine) handle(ev *event) {
 	}
 }
 
-// whenIdle handles an event that has to wait until no job is running.
+// whenIdle handles an event that must not interrupt a job, such as a request or a child's
+// unexpected exit. If a job is running, it queues the event until that job has finished.
 func (m *machine) whenIdle(ev *event) {
 	if m.ending {
 		return // the caller gets the supervisor's exit reason instead
@@ -221,7 +226,8 @@ func (m *machine) advance() {
 	}
 }
 
-// work does the next steps of j. It returns false if j has to wait for an event.
+// work advances a job by stopping or starting its next child. It returns false if the job now has
+// to wait for the outcome, and true if the job has finished.
 func (m *machine) work(j *job) bool {
 	if j.left > 0 {
 		return false
@@ -306,8 +312,9 @@ func (m *machine) handleStartFailure(c *child, err error) {
 	}
 }
 
-// startFailure returns the error for the caller of StartChild, StartChildWith or RestartChild. It
-// leaves err unwrapped in the same cases as OTP does.
+// startFailure returns the error that StartChild, StartChildWith or RestartChild reports for a
+// failed start. It normally wraps the cause in a *StartError. As in OTP, there are two exceptions:
+// the child's registered name was already taken, or the supervisor is SimpleOneForOne.
 func (m *machine) startFailure(c *child, err error) error {
 	if _, taken := err.(*actors.AlreadyStartedError); taken || m.isDynamic() { //nolint:errorlint // as the start returned it, not as a part of another failure
 		return err
@@ -315,14 +322,16 @@ func (m *machine) startFailure(c *child, err error) error {
 	return &StartError{Supervisor: m.spec.Name, ID: c.spec.ID, Err: err}
 }
 
-// enter adds a child that was started by request to the roster.
+// enter adds c to the supervisor's list of children, unless it is already there. A child from
+// StartChild or StartChildWith isn't on the list until this point.
 func (m *machine) enter(c *child) {
 	if !c.member {
 		m.children.add(c)
 	}
 }
 
-// settle records that a child stays down, and forgets it if its spec is not kept.
+// settle marks a child as stopped, with no restart pending. If the child is temporary or the
+// supervisor is SimpleOneForOne, it removes the child altogether.
 func (m *machine) settle(c *child) {
 	m.setState(c, stopped)
 	if c.spec.Restart == Temporary || m.isDynamic() {
@@ -330,7 +339,8 @@ func (m *machine) settle(c *child) {
 	}
 }
 
-// markDead records that a child's process is dead.
+// markDead records that a child's process has exited, and publishes the exit. It doesn't decide
+// whether the child is restarted.
 func (m *machine) markDead(c *child, reason error) {
 	if m.job != nil && m.job.left > 0 {
 		m.job.left--
@@ -364,7 +374,8 @@ func (m *machine) end(reason error) {
 	}
 }
 
-// stopping returns the child whose death j is waiting for, or nil.
+// stopping returns the child that the job has told to stop and is now waiting for. It returns nil
+// if there is none.
 func (j *job) stopping() *child {
 	if j != nil && len(j.stops) > 0 && j.stops[0].state == stopping {
 		return j.stops[0]
@@ -372,7 +383,8 @@ func (j *job) stopping() *child {
 	return nil
 }
 
-// queueStop adds c to the children that j stops. From now on its death triggers nothing.
+// queueStop adds a child to the list of children that the job will stop. If the child dies before
+// its turn, that death doesn't trigger a restart or an automatic shutdown.
 func (m *machine) queueStop(j *job, c *child) {
 	c.stopQueued = true
 	j.stops = append(j.stops, c)
@@ -384,8 +396,9 @@ func (m *machine) setState(c *child, s state) {
 	}
 }
 
-// do appends an action for the caller to fill in. Actions are too large to pass by value on the
-// small stack of a process that was idle.
+// do appends an action of the given kind to m.actions, and returns a pointer through which the
+// caller sets the other fields. This avoids passing the large action struct by value, for which the
+// small stack of a previously idle goroutine has no room.
 func (m *machine) do(kind actionKind) *action {
 	n := len(m.actions)
 	m.actions = slices.Grow(m.actions, 1)[:n+1]
@@ -412,7 +425,8 @@ func (m *machine) publish(kind EventKind, c *child, reason error) {
 	e.Reason = reason
 }
 
-// request handles an administration request while no job is running.
+// request handles an API call that starts, stops, restarts or deletes a child. It must only be
+// called while no job is running.
 func (m *machine) request(ev *event) {
 	var err error
 	switch ev.kind {
@@ -439,7 +453,8 @@ func (m *machine) request(ev *event) {
 	}
 }
 
-// startChild starts a new child. It is added to the roster once the start has succeeded.
+// startChild handles a call of [StartChild], by creating a job that starts the new child. The child
+// only joins the supervisor's list of children once its start has succeeded.
 func (m *machine) startChild(ev *event) error {
 	if m.isDynamic() {
 		return ErrSimpleOneForOne
@@ -503,8 +518,8 @@ func (m *machine) find(k key) (*child, error) {
 	return c, nil
 }
 
-// idle returns a child that may be restarted or deleted by request, or an error that
-// says why it may not.
+// idle looks up a child for RestartChild or DeleteChild, which both require it to be stopped. It
+// returns an error if the child doesn't exist, is running, or is waiting for a restart.
 func (m *machine) idle(k key) (*child, error) {
 	c, err := m.find(k)
 	if err != nil {
@@ -605,8 +620,8 @@ func (m *machine) hasSignificantChild() bool {
 	return false
 }
 
-// retry handles a delayed restart that is now due. Each attempt after a failed one counts as
-// another restart.
+// retry restarts a child whose delay has run out. If the previous attempt to start the child
+// failed, this attempt counts as a further restart towards the supervisor's limit.
 func (m *machine) retry(c *child) {
 	if c.counted || m.allowRestart(c, c.why) {
 		c.counted = false
@@ -642,8 +657,9 @@ func (m *machine) restart(c *child) {
 	}
 }
 
-// stopGroup starts a job that stops c and the siblings that its strategy includes, and returns the
-// first of them.
+// stopGroup begins a restart by creating a job that stops the siblings that must restart with c.
+// Which siblings those are depends on the strategy. It returns the child from which the restart
+// proceeds: the very first child under OneForAll, and otherwise c.
 func (m *machine) stopGroup(c *child) (first *child) {
 	m.job = &job{kind: jobRestart}
 	if m.restartsAlone() {
@@ -654,8 +670,8 @@ func (m *machine) stopGroup(c *child) (first *child) {
 		first = m.children.first
 	}
 	for sibling := range m.children.newest() {
-		// Queue even siblings that are waiting for a restart, or they would be mistaken for
-		// children that stay down.
+		// Include siblings that are already down and waiting for a restart of their own. Otherwise they
+		// would later be mistaken for children that are meant to stay down.
 		if sibling != c {
 			m.queueStop(m.job, sibling)
 		}
@@ -708,8 +724,8 @@ func (m *machine) findDynamic(pid *actors.PID) *child {
 	return m.children.byFormer[pid]
 }
 
-// stopTogether stops all dynamic children at once. They all have the same shutdown time, so one
-// alarm is enough.
+// stopTogether stops all children of a SimpleOneForOne supervisor in parallel. They all have the
+// same shutdown timeout, so it sets one timer for all of them.
 func (m *machine) stopTogether(j *job) {
 	how := m.template().Shutdown
 	alarm := how > 0
@@ -743,16 +759,20 @@ func (m *machine) killAll() {
 	}
 }
 
-// Backoff delays restarts; OTP has no equivalent. The first restart of a child waits for Min, and
-// each further one twice as long as the one before, up to Max. Once a child has lived for Max, the
-// next delay is Min again. The zero value means no delay.
+// Backoff delays restarts; OTP has no equivalent. The first restart of a child is delayed by Min.
+// The delay then doubles with each restart, up to Max. It goes back to Min once the child has
+// stayed up for as long as Max. The zero value means no delay.
 //
-// A child that is waiting for its restart is listed as restarting, with the time of the next
-// attempt; under OneForAll and RestForOne its siblings are already stopped. The supervisor keeps
-// serving requests meanwhile. TerminateChild cancels the restart; the siblings then stay down until
-// RestartChild or a later restart of the group starts them. Delayed restarts count towards the
-// intensity like any others. There is no jitter, so that a run can be repeated; children that
-// should not all reconnect at once must add their own.
+// During the delay, the supervisor keeps serving requests. It lists the child as restarting, with
+// the time of the next attempt. Under OneForAll and RestForOne, the siblings that restart with the
+// child are stopped before the delay begins.
+//
+// TerminateChild cancels a delayed restart. Those siblings then stay down until you call
+// RestartChild for them, or until another child's restart includes them.
+//
+// Delayed restarts count towards [Spec.Intensity] like any others. The delays have no jitter, so
+// that runs are repeatable. Children that shouldn't all reconnect at once must add their own
+// jitter.
 type Backoff struct {
 	// Min is the first delay. It must be positive if Max is.
 	Min time.Duration
@@ -785,8 +805,9 @@ func (b Backoff) delay(row int) time.Duration {
 	return d
 }
 
-// window holds the times of the restarts within the last period. Each restart is added and dropped
-// once, so that counting costs the same whatever the intensity.
+// window is the sliding window that enforces the supervisor's restart limit. It holds the times of
+// the restarts within the last period. Old times are dropped from the front, so the cost per
+// restart doesn't depend on how high the limit is.
 type window struct {
 	limit  int
 	period time.Duration

@@ -100,7 +100,8 @@ func (r *roster) remove(c *child) {
 	r.n--
 }
 
-// hold records that pid is the process of c.
+// hold records that the child c now runs as the process pid, so that it can be looked up by that
+// PID.
 func (r *roster) hold(c *child, pid *actors.PID) {
 	delete(r.byFormer, c.former)
 	c.pid, c.former = pid, nil

@@ -20,8 +20,8 @@ type supervisor struct {
 	next      event // the next event for the machine; a field, to keep it off the goroutine's small stack
 	since     time.Time
 	lingering lingeringSet
-	// booting is true during Init, when no messages are handled, so the supervisor must block to
-	// see a child die.
+	// booting is true during Init. The supervisor can't receive messages yet, so if it has to stop a
+	// child, it must block until that child has died.
 	booting bool
 	waiting map[*actors.PID]wait
 }
@@ -119,8 +119,10 @@ type retry struct {
 	attempt int
 }
 
-// HandleInfo handles the deaths of children. It reads the exit reason from the dead process,
-// because the message only carries NoProcess if the link or monitor was set up too late.
+// HandleInfo handles the messages that report a child's death or an expired timer.
+//
+// It asks the dead process for its exit reason, instead of using the reason in the message. If the
+// process was already dead when the link or monitor was set up, the message only says NoProcess.
 func (s *supervisor) HandleInfo(c *actors.Context, msg any) error {
 	switch msg := msg.(type) {
 	case actors.Exit:
@@ -148,8 +150,9 @@ func (s *supervisor) handleDeath(c *actors.Context, heard eventKind, pid *actors
 	return s.feed(c, heard)
 }
 
-// feed sets the kind of s.next, passes that event to the machine, and performs the resulting
-// actions. A non-nil result is the supervisor's exit reason.
+// feed passes an event to the state machine, and performs the actions that result. The caller first
+// puts the event's details in s.next. If an action produces a further event, feed passes that on
+// too. A non-nil result means that the supervisor must exit, with that reason.
 func (s *supervisor) feed(c *actors.Context, kind eventKind) error {
 	for s.next.kind = kind; s.next.kind != evNone; {
 		if !c.Self().Alive() {
@@ -247,8 +250,8 @@ func startChild(c *actors.Context, k *child) (pid *actors.PID, err error) {
 	return pid, nil
 }
 
-// Errors for start functions that report success but return no process, the supervisor itself, or
-// another child's process.
+// These errors fail a start if the child's start function reports success, but returns an unusable
+// PID.
 var (
 	errNoPID   = errors.New("start function returned no process")
 	errOwnPID  = errors.New("start function returned the supervisor")
@@ -283,7 +286,8 @@ func (s *supervisor) releaseChild(c *actors.Context, pid *actors.PID) {
 	}
 }
 
-// stopAndWait stops a child and waits; only for Init.
+// stopAndWait stops a child, and blocks until it is dead. It is only used during Init, when the
+// supervisor can't yet receive the message that would report the death.
 func stopAndWait(c *actors.Context, pid *actors.PID, how Shutdown) {
 	defer c.Resumed()
 	if how != BrutalKill {
@@ -301,8 +305,8 @@ func stopAndWait(c *actors.Context, pid *actors.PID, how Shutdown) {
 		}
 	}
 	c.Exit(pid, actors.Killed)
-	// The kill takes effect at once, unless the supervisor has itself been killed and
-	// can no longer act.
+	// Wait for the child to die, which normally happens at once. But if the supervisor itself has
+	// been killed, its kill signal has no effect, so stop waiting in that case too.
 	select {
 	case <-pid.Done():
 	case <-c.Ctx().Done():
@@ -396,7 +400,8 @@ func (s *lingeringSet) add(pid *actors.PID, of *child) {
 	s.all = append(s.all, deadChild{pid, of})
 }
 
-// total forgets the processes that have finished, and counts the rest.
+// total returns how many dead children still have a callback or goroutine running. It also removes
+// all others from the set.
 func (s *lingeringSet) total() int {
 	s.all = slices.DeleteFunc(s.all, func(x deadChild) bool { return x.pid.Lingering() == 0 })
 	return len(s.all)

@@ -96,8 +96,9 @@ func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	}
 }
 
-// treeQuery holds the outstanding requests of [Tree], which queries each supervisor as soon as it
-// finds it.
+// treeQuery is the state of one call of [Tree]: the requests that have been sent to supervisors,
+// and not yet answered. Tree queries each nested supervisor as soon as it learns of it, so several
+// requests can be outstanding.
 type treeQuery struct {
 	requests actors.Collection
 	left     map[*Node]bool

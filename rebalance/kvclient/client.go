@@ -25,19 +25,20 @@ import (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port addresses of the nodes to contact first; at least one must answer. A
-	// node refuses the bucket for a while after a restart. If the seeds do that, the client asks
-	// them for the addresses of the other nodes, and tries those.
+	// Seeds are the host:port addresses of the nodes to contact first. At least one must answer. For
+	// a while after a restart, a node refuses to open the bucket. If the seeds refuse it, the client
+	// asks them for the addresses of the other nodes, and tries those.
 	//
-	// If the map has external addresses for the nodes, the client uses those, as the SDKs do. But
-	// if a seed is a node's internal address, the client uses the internal addresses.
+	// If the map has external addresses for the nodes, the client uses them, as the SDKs do. But if a
+	// seed is a node's internal address, the client uses the internal addresses.
 	//
-	// At the start, the client waits up to 2 s for all seeds to answer. It fails if they have
-	// different buckets with the requested name, as they would if they belonged to different
-	// clusters. From then on the client stays with the bucket that it has found, even if a seed
-	// joins another cluster. It only switches to a new bucket of the same name if the same cluster
-	// has created that bucket, or if the new bucket has replaced the old one on most of the old
-	// bucket's nodes.
+	// The client takes care not to mix up buckets that have the same name in different clusters. At
+	// the start, it waits up to 2 s for all seeds to answer, and fails if they don't all have the
+	// same bucket. It then stays with that bucket, even if a seed later joins another cluster. It
+	// only switches to a new bucket of the same name in two cases:
+	//
+	//   - The same cluster has created the new bucket.
+	//   - The new bucket has replaced the old one on most of the old bucket's nodes.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials
@@ -194,22 +195,22 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	})
 }
 
-// Do lets you send a request of your own. It calls your function with a connection to the node that
-// has the active copy for key, and with the key's vbucket. It never repeats a request that may have
+// Do lets you send a request of your own. It calls your function with the key's vbucket, and a
+// connection to the node where that vbucket is active. Do never repeats a request that may have
 // been executed. If such a request gets no answer, Do fails with an *[UnansweredError], as Set and
 // Delete do.
 //
-// The client treats each call of Do as a write to the given key, and orders it with other writes as
-// [Client] describes. That is also true if your function negotiates collections, and sends the key
-// with a collection's prefix.
+// The connection may be shared with other calls of Do. If your function enables features on it,
+// such as collections, they apply to those calls too.
 //
-// Other calls of Do may share the connection, so any features that your function negotiates apply
-// to them too.
+// The client can't tell what your function sends, so it treats the call as a write to the given
+// key. It orders that write with other writes as [Client] describes. This also holds if your
+// function puts a collection's prefix in front of the key.
 //
-// While your function is running, calls of [Client.SetDurably] and [Client.Batch] wait before they
-// write the same key. They wait until your function has returned, or has left its connection unused
-// for a quarter of a second. Your function may call those two methods itself. If it passes them the
-// context that it was given, they don't wait for it.
+// [Client.SetDurably] and [Client.Batch] don't write the key while your function is running. They
+// wait until it returns, or until it has left its connection idle for a quarter of a second. To
+// call these methods from inside your function, pass them the context that your function received.
+// They then don't wait.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	if request == nil {
 		return errors.New("kvclient: the request is nil")

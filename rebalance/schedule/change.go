@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Cancel removes the move of vb from the plan, and reports whether it was still waiting. A
-// cancelled move counts as done in [Schedule.Progress].
+// Cancel drops the move of vb if it hasn't started yet, and reports whether it has dropped it.
+// [Schedule.Progress] counts a cancelled move as done.
 func (s *Schedule) Cancel(vb int) bool {
 	isIt := func(m Move) bool { return m.VB == vb }
 	if slices.ContainsFunc(s.lost, isIt) {
@@ -38,7 +38,7 @@ func (l Limits) Tightened(most int) Limits {
 	return l
 }
 
-// forget removes one move of a group from its nodes' counts.
+// forget updates the nodes' counters after one of the group's waiting moves has been cancelled.
 func (s *Schedule) forget(g *group) {
 	for _, number := range g.backfill {
 		s.nodes[number].waiting--

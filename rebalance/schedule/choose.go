@@ -2,26 +2,25 @@ package schedule
 
 import "slices"
 
-// Next returns all moves that may start now, in the order in which to start them, and counts them
-// as started. Moves of vbuckets without an active come first and ignore the limits, because they
-// have no data to copy.
+// Next returns all moves that may start now, in the order in which to start them. From then on, the
+// schedule treats them as in flight. Moves of vbuckets without an active come first and ignore the
+// limits, because they have no data to copy.
 //
-// Next repeatedly starts the highest-scoring move that the limits allow. Two facts save it from
-// scoring every move each time.
+// The other moves are ranked by a score, which favours the nodes with the most work left. Next
+// keeps picking the best move that the limits allow. Two shortcuts save it from scoring every move
+// for every pick:
 //
-// First, a move that was blocked at the end of the last call stays blocked unless one of its nodes
-// has been freed since. So Next only considers the moves of those nodes.
-//
-// Second, starting a move never raises the score of another move. The nodes of the started move
-// have fewer waiting moves afterwards, and more backfills, connections and moves in flight. Another
-// move may gain because its node is now closer to a compaction, but that node then also has more
-// backfills, which cost more than the gain. So Next only has to recompute the score of the first
-// move in the queue: if that score is unchanged, it is still the highest.
+//   - It only considers moves on nodes that have regained capacity since the last call. All other
+//     moves were blocked then, and still are.
+//   - After a pick, it only rescores the best remaining move. Starting a move never raises the
+//     score of another, so if the best score is unchanged, it is still the best. (Starting a move
+//     does bring its nodes closer to a compaction, which the score favours. But it also adds a
+//     backfill on those nodes, and the penalty for that is greater.)
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
-// NextFew is like [Schedule.Next], but starts no more moves than the argument most. It starts the
-// moves that Next would start first. Moves of vbuckets without an active are always started, and do
-// not count towards that number.
+// NextFew is like [Schedule.Next], but limits how many moves are started. It picks the moves that
+// Next would return first. Moves of vbuckets without an active are exempt: they all start, and
+// don't count towards the limit.
 func (s *Schedule) NextFew(most int) []Move {
 	started := s.startLost()
 	most += len(started)
@@ -71,8 +70,9 @@ func (s *Schedule) startLost() []Move {
 	return started
 }
 
-// collect queues those of a node's groups that can start a move, and drops groups that have no
-// moves left.
+// collect goes through the groups of waiting moves that involve the given node. If the limits allow
+// one of a group's moves to start, it scores the group and adds it to s.queue. It also removes
+// empty groups from the node's index.
 func (s *Schedule) collect(number int) {
 	n, emptied := &s.nodes[number], false
 	for i := range n.partners {
@@ -162,25 +162,26 @@ func (s *Schedule) start(index int) Move {
 	return move
 }
 
-// candidate is a [group] of moves together with its score, which decides how soon the group's next
-// move starts. The fields up to vb are the components of the score, in order of importance. A
-// larger value starts sooner.
+// candidate is an entry in the priority queue from which the next move is picked. It stands for a
+// [group] of similar moves, and holds their score. Scores are compared field by field, in the order
+// of the fields below, and the higher score starts first.
 type candidate struct {
-	// bottleneck favours the moves of the node that has the most work left. It is the largest
-	// number of waiting moves at any node that takes part in this move's backfill.
+	// bottleneck gives priority to the node with the most work left. Of all nodes in this move's
+	// backfill, take the one with the most waiting moves: bottleneck is the number of those moves.
 	bottleneck int
-	// connections favours moves whose connections are less busy. It counts the backfills in flight
-	// between the move's old active and the nodes that get new copies, and is the negative of that
-	// count.
+	// connections gives priority to moves whose replication connections are idle. It is 0 minus the
+	// number of backfills already running from the move's old active to the nodes that get its new
+	// copies.
 	connections int
 	// spread favours moves that change the active, and among these, moves to nodes that are
 	// currently receiving few actives.
 	spread int
-	// idle favours moves whose nodes are less busy. It adds up the backfills in flight on those
-	// nodes, and is the negative of that sum.
+	// idle gives priority to moves on idle nodes. It starts at 0, and drops by 1 for each backfill
+	// that is already running on one of the nodes in this move's backfill.
 	idle int
-	// compaction favours changes of actives between nodes that have few such changes left before
-	// their next compaction is due.
+	// compaction gives priority to nodes that will soon be due for a compaction, which happens after
+	// a fixed number of takeovers. The fewer takeovers the old and the new active have left until
+	// then, the higher the value. It is 0 if the move doesn't change the active.
 	compaction int
 	// vb breaks ties.
 	vb    int
@@ -225,7 +226,7 @@ func (c *candidate) less(other *candidate) bool {
 // candidates is a heap, highest score first.
 type candidates []candidate
 
-// order builds the heap after appending.
+// order turns the unsorted slice into a heap.
 func (q candidates) order() {
 	for i := len(q)/2 - 1; i >= 0; i-- {
 		q.sink(i)

@@ -3,10 +3,12 @@ package schedule
 // Compactions returns the nodes that the caller should compact now. If you want compactions, call
 // it before each [Schedule.Next]. If [Limits.MovesPerCompaction] is 0, it returns no nodes.
 //
-// Only moves that change an active count towards a compaction. A node is due once it has finished
-// MovesPerCompaction such moves, or has finished its last such move, provided that it has no moves
-// in flight. Until you call [Schedule.CompactionDone] for the node, no move starts that has the
-// node as its old or new active.
+// The schedule counts the moves that transfer an active to or from each node. A node is due for a
+// compaction after every MovesPerCompaction such moves, and again after its last one. Compactions
+// returns the node once it has no moves in flight.
+//
+// Call [Schedule.CompactionDone] when the node has been compacted. Until then, no move starts that
+// has the node as its old or new active.
 func (s *Schedule) Compactions() []string {
 	if s.limits.MovesPerCompaction <= 0 {
 		return nil

@@ -8,21 +8,21 @@ import (
 // group is a set of waiting moves that differ only in their vbucket: they have the same old and new
 // active and the same backfill nodes, and so the same score except for the tie-break.
 type group struct {
-	// vbuckets is ascending; the highest starts first.
+	// vbuckets lists the vbuckets whose moves are still waiting, in ascending order. Moves are
+	// started from the end of the list.
 	vbuckets []int
-	// moves holds the move for each element of vbuckets, in the same order.
+	// moves[i] is the move of vbuckets[i].
 	moves []Move
-	// backfill lists, without duplicates, the nodes that take part in the backfill of such a move:
-	// the old active, the new active, and every new replica that had no copy. The old active comes
-	// first.
+	// from is the number of the node that is the old active, and to is that of the new active.
 	from, to int
-	// backfill has the nodes that take part in the backfill, each once: from, to, and every new
-	// replica that had no copy.
+	// backfill lists the nodes that take part in the backfill, without duplicates. The old active
+	// comes first. It is followed by the new active, and by each node that gets a new replica.
 	backfill []int
-	// links has an index into Schedule.links for each connection that the backfill uses. There is
-	// one from the old active to each node that gets a new copy.
+	// links identifies the connections over which the backfill copies data, one from the old active
+	// to each node that gets a new copy. Each element is an index into Schedule.links.
 	links []int
-	// seen is the last round in which the group was scored.
+	// seen is the value that Schedule.round had when the group was last queued. It keeps one call of
+	// [Schedule.Next] from queueing the group twice.
 	seen int
 }
 
@@ -38,7 +38,8 @@ func (g *group) ends() []int {
 	return []int{g.from}
 }
 
-// plan groups the moves, which are ascending by vbucket, and counts the work of each node.
+// plan sorts the moves into groups of similar moves (see [group]), and counts how many moves each
+// node takes part in. The moves must be sorted by vbucket.
 func (s *Schedule) plan(moves []Move) {
 	defer func() {
 		for number := range s.nodes {
@@ -83,32 +84,37 @@ func (s *Schedule) plan(moves []Move) {
 	}
 }
 
-// partner is an entry in a node's index of waiting moves. It lists the groups of moves whose
-// backfills need both that node and one particular other node. Most nodes are at their limit of
-// backfills most of the time, so a single check of the other node usually rules out the whole list.
+// partner is one entry in a node's index of waiting moves. The index is keyed by a second node that
+// the moves need for their backfill. For example, node A's entry for node B lists groups of moves
+// that need both A and B.
+//
+// This makes it cheap to skip blocked moves. Most nodes are at their backfill limit most of the
+// time, and if B is, none of the moves in that entry can start.
 type partner struct {
-	// number identifies the other node that these groups need. It is the constant nobody for groups
-	// whose backfill needs only one node.
+	// number is the entry's key: the number of the second node that these moves need. It is -1 (the
+	// constant nobody) if they need no second node.
 	number int32
 	groups []member
 }
 
-// member refers to a [group] of moves from the list in a [partner]. It repeats some of the group's
-// nodes, so that most blocked groups can be skipped without loading the group from memory.
+// member is an element of the list in a [partner]. It points to a [group] of moves, and caches the
+// numbers of that group's remaining nodes. So the search can see that one of those nodes is busy
+// without the cost of loading the group from memory.
 type member struct {
 	group int32
-	// others are the nodes that the group's backfill needs apart from the two that the [partner]
-	// entry stands for. Unused elements are the constant nobody. Three elements are enough for
-	// chains of up to four members.
+	// others lists the rest of the nodes in the group's backfill. It leaves out the node that owns
+	// the index, and the node under which the group is indexed. Unused elements are -1 (the constant
+	// nobody). Three elements are enough for chains of up to four nodes.
 	others [3]int32
 }
 
 const nobody = -1
 
-// introduce adds the group s.groups[index] to the index of each node that takes part in its
-// backfill. Each node files the group under one of the other nodes: see [partner]. The new active
-// and the new replicas file it under the old active. The old active files it under the next node in
-// g.backfill, if there is one.
+// introduce adds a new group of moves to the index of every node in the group's backfill. Those
+// indexes are keyed by a second node that the backfill needs: see [partner].
+//
+// In the old active's index, the key is the next node in g.backfill, if there is one. In the
+// indexes of all other nodes, the key is the old active.
 func (s *Schedule) introduce(index int) {
 	g := &s.groups[index]
 	for i, number := range g.backfill {
@@ -142,12 +148,14 @@ func (s *Schedule) partner(number, other int) *partner {
 	return &n.partners[place]
 }
 
-// groupKey identifies a group. The order of new replicas does not matter.
+// groupKey is the map key for finding the [group] that a move belongs to. It consists of the old
+// active, the new active, and the nodes that get new copies. The latter are sorted, so that their
+// order in the chain doesn't matter.
 type groupKey struct {
 	from, to int
 	added    [4]int32
-	// more lists, as text, the nodes with new copies that don't fit into the array added. It is
-	// empty unless a move builds more than four copies.
+	// more is the overflow of the array above, for a move that builds more than four copies. It has
+	// the numbers of the remaining nodes, as a string so that the key stays comparable.
 	more string
 }
 
@@ -165,7 +173,7 @@ func (g *group) key(added []int) groupKey {
 	return key
 }
 
-// count adds one move of the group to its nodes' counts.
+// count updates the nodes' counters after a move has been added to the group.
 func (s *Schedule) count(g *group) {
 	for _, number := range g.backfill {
 		s.nodes[number].waiting++

@@ -14,24 +14,25 @@ type Move struct {
 	Old, New []string
 }
 
-// Limits bound the number of concurrent operations. The zero value has the same defaults as
+// Limits bound the number of concurrent operations. A field that is 0 gets the same default as in
 // ns_server, the cluster manager of Couchbase Server.
 //
-// A [Schedule] applies these defaults as they are. A rebalance of package rebalance goes beyond
-// them where that is cheap, but only for the fields that you leave at 0. It never exceeds a limit
-// that you have set.
+// A [Schedule] on its own keeps strictly to these defaults. But if you pass Limits to the rebalance
+// package, it may exceed a default where that is cheap, as described for each field. It never
+// exceeds a limit that you have set yourself.
 type Limits struct {
-	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4.
+	// BackfillsPerNode is the most backfills that a node takes part in at a time; 0 means 4.
 	//
-	// If it is 0, a rebalance of package rebalance may exceed that default in two cases. If the
-	// vbuckets turn out to be nearly empty, it runs up to 32 backfills at a time. If the moves only
-	// reorder chains, and so copy no data, it runs up to 6 of them on each node.
+	// If you leave it at 0, the rebalance package allows more in two cases:
+	//
+	//   - If the vbuckets turn out to be nearly empty, it runs up to 32 backfills at a time.
+	//   - If the moves only reorder chains, and so copy no data, it runs up to 6 on each node.
 	BackfillsPerNode int
-	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0
-	// means 64.
+	// MovesPerNode is the most moves in flight that may have the same node as their old or new
+	// active; 0 means 64.
 	//
-	// If it is 0, a rebalance of package rebalance raises the limit to 512, because most moves in
-	// flight are only waiting for disks. If BackfillsPerNode is 0 too, such a rebalance rebuilds
+	// If you leave it at 0, the rebalance package uses 512 instead, because most moves in flight are
+	// only waiting for disks. If you leave BackfillsPerNode at 0 as well, that package also rebuilds
 	// the replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
@@ -42,9 +43,9 @@ type Limits struct {
 
 // These are the defaults of [Limits].
 //
-// If MovesPerCompaction is 0, no node is compacted. But a move's score depends on how many moves
-// its nodes have left before their next compaction, so the nodes still count down. They then start
-// from compactionGroup.
+// compactionGroup stands in for MovesPerCompaction if that is 0. No node is compacted then, but the
+// value is still needed to order the moves: their priority depends on how close each node is to its
+// next compaction.
 const (
 	defaultBackfills = 4
 	defaultMoves     = 64
@@ -83,14 +84,16 @@ type Schedule struct {
 	groups  []group
 	// full records, by node, whether the node has reached its backfill limit.
 	full []bool
-	// links counts the backfills in flight between each pair of nodes, indexed by the
-	// pair's number.
+	// links has one counter for each pair of a source and a destination node: the number of backfills
+	// now running between the two. Each [group] knows the indexes of its own pairs.
 	links []int
-	// fresh are the nodes that have been freed since the last call of Next.
+	// fresh lists the nodes that have regained capacity since the last call of Next, for example
+	// because a backfill has ended. Only moves on these nodes can have become able to start.
 	fresh []int
-	// lost are the moves of vbuckets without an active. They start first and ignore the limits.
+	// lost holds the waiting moves of vbuckets that have no active copy. These moves have no data to
+	// copy, so they start first and ignore the limits.
 	lost []Move
-	// left is the number of waiting moves, including lost.
+	// left is the number of moves that haven't started yet, including those in s.lost.
 	left     int
 	inFlight map[int]flight // by vbucket
 
@@ -98,36 +101,36 @@ type Schedule struct {
 	round int
 }
 
-// node holds the schedule's counters for one node, and its index of the waiting moves that need the
-// node.
+// node is the schedule's state for one node. It counts the node's moves and backfills, and has an
+// index of the waiting moves that involve the node.
 type node struct {
-	// waiting is the number of moves that haven't started yet, and whose backfill will involve this
-	// node.
+	// waiting counts the moves that have yet to start and will need this node for their backfill.
 	waiting int
 	// backfills and moves count the node's backfills and moves in flight. towards counts the moves
 	// in flight that make the node an active, including those of lost vbuckets.
 	backfills, moves, towards int
-	// handovers counts the moves that haven't started yet, and that move a vbucket's active to or
-	// from this node.
+	// handovers counts the waiting moves that will transfer an active to or from this node.
 	handovers int
 	// countdown is how many more moves of an active to or from this node may start before the node
 	// has to be compacted.
 	countdown  int
 	compacting bool
-	// initial is the number of planned moves that have this node as their old or new active, and
-	// remaining is how many of those haven't finished. A move counts twice if the node is both.
-	// [Schedule.Progress] uses these numbers.
+	// initial and remaining measure the node's progress, for [Schedule.Progress]. They count all its
+	// planned moves and its unfinished moves, respectively. Each move is counted once for its old
+	// active and once for its new active, even if those are the same node.
 	initial, remaining int
-	// partners lists the groups of waiting moves whose backfill involves this node. Each group is
-	// filed under one of the other nodes that its backfill needs: see [partner].
+	// partners is an index of the waiting moves that need this node for their backfill. It is keyed
+	// by a second node that the moves need: see [partner].
 	partners []partner
-	// places finds an entry of the slice partners: it maps the number of that entry's node to the
-	// entry's index. It is only used while [New] builds the schedule.
+	// places maps a node number to the position of that node's entry in the partners slice. It is
+	// only used while [New] builds the schedule.
 	places map[int]int
 	fresh  bool
 }
 
-// flight is a move in flight. Moves of lost vbuckets have no group, only a new active.
+// flight describes a move that has started. It normally refers to the [group] that the move came
+// from. The move of a vbucket that had no active belongs to no group. Its group field is then
+// noGroup, and its to field has the number of the new active.
 type flight struct {
 	group, to   int
 	backfilling bool
@@ -239,7 +242,8 @@ func (s *Schedule) flying(vb int) flight {
 	return move
 }
 
-// free records that a node has spare capacity again, so that the next round reconsiders its moves.
+// free records that a node has spare capacity again, so that the next call of [Schedule.Next]
+// checks whether the node's waiting moves can start.
 func (s *Schedule) free(number int) {
 	if n := &s.nodes[number]; !n.fresh {
 		n.fresh = true

@@ -178,7 +178,8 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 	lines := bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	for number := 1; ; number++ {
 		line, err := lines.ReadBytes('\n')
-		// The last line needs no line end: its checksum shows that the backup is complete.
+		// Accept a last line without a newline, as long as it is valid JSON. That line has the
+		// checksum, which shows whether the backup is complete.
 		if errors.Is(err, io.EOF) && !json.Valid(line) {
 			return nil, &BackupError{fmt.Sprintf("it is truncated at line %d", number)}
 		}

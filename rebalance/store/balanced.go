@@ -45,9 +45,11 @@ func (b *Buckets) Balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Pa
 	return past, err
 }
 
-// KeepBalanced saves m as the bucket's newest balanced map, so that a later rebalance can use it as
-// a hint: see [vbmap.Params].Past. It replaces any saved map for the same nodes. Of the other saved
-// maps, the two most recent are kept, unless they cannot be read.
+// KeepBalanced saves a balanced map of a bucket, so that a later rebalance can use it as a hint:
+// see [vbmap.Params].Past.
+//
+// The store keeps a bucket's three most recent maps, and at most one for each set of nodes. If the
+// maps that were saved earlier are corrupt, they are discarded.
 func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap.Past) error {
 	if err := vbmap.Validate(m.Map, vbmap.Rules{}); err != nil {
 		return fmt.Errorf("bucket %q: %w", bucket, err)

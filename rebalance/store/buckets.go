@@ -11,15 +11,17 @@ import (
 )
 
 const (
-	// schemaKey has the schema version of the whole store. If the store is replaced with an older
-	// copy of itself, the version may go down, but it is still right for the records in that copy.
-	// The manager may then adopt a bucket, that is, take its map and settings from the nodes. If
-	// those settings need a higher version, the adoption raises it.
+	// schemaKey holds the schema version of the whole store.
+	//
+	// Replacing the store with an older copy may lower the version. That is harmless, because the
+	// version still matches the records in that copy. If the manager then rebuilds a bucket's records
+	// from the nodes, it raises the version as far as the bucket's settings require.
 	schemaKey = "schema"
-	// epochKey has the last epoch that was allocated. If the store is replaced with an older copy
-	// of itself, this number may be below the epochs that the agents have seen. So both [Restore]
-	// and [Buckets.Renew], which the manager calls when it adopts a bucket from the nodes, raise
-	// it: see [firstEpoch].
+	// epochKey holds the last epoch that [Buckets.NextEpoch] has allocated.
+	//
+	// If the store is replaced with an older copy, the agents may already have seen higher epochs
+	// than this. So [Restore] makes the counter jump ahead: see [firstEpoch]. So does
+	// [Buckets.Renew], which the manager calls when it rebuilds a bucket's records from the nodes.
 	epochKey     = "epoch"
 	bucketPrefix = "buckets/"
 	// fillingKey exists while a new store is being filled with the nodes and buckets from the
@@ -35,7 +37,8 @@ type Buckets struct {
 	store     Store
 	documents documentCache
 	epochs    epochQueue
-	// warn is from [Buckets.OnRollbackEnded], or nil.
+	// warn is the callback that was set with [Buckets.OnRollbackEnded], or nil. It is called when a
+	// new schema version rules out a downgrade.
 	warn func(warning string)
 
 	mu     sync.Mutex

@@ -73,7 +73,8 @@ func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64,
 	}
 }
 
-// commitQueue is the queue of commits for one bucket.
+// commitQueue collects the calls of [Buckets.UpdateChains] for one bucket, so that several can be
+// stored with a single write.
 type commitQueue struct {
 	// writing is a semaphore for the current writer.
 	writing chan struct{}
@@ -94,9 +95,12 @@ const (
 	maxSharedPause = 100 * time.Millisecond
 )
 
-// pauseAfter returns the pause between two writes. A write to a shared store puts load on several
-// machines, so the pause is chosen to keep such a store busy for at most a fifth of the time. The
-// slower the store is, the more commits are batched into each write.
+// pauseAfter returns how long to wait before writing a bucket's document again, given how long the
+// last write took. The changes that arrive during the pause are batched into the next write.
+//
+// The pause grows with the number of vbuckets. If several managers share the store, each write
+// loads several machines. The pause is then extended to four times the duration of the write, up to
+// maxSharedPause, so that the store is busy for at most a fifth of the time.
 func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 	rest := time.Duration(vbuckets) * pausePerVBucket
 	if _, shared := b.store.(Leased); shared {
@@ -105,8 +109,8 @@ func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 	return rest
 }
 
-// awaitNextWrite waits for the end of the pause after the previous write. It returns early if ctx
-// ends, or if the commit c is done because the previous write has already included it.
+// awaitNextWrite sleeps until the bucket's document may be written again. It returns early if ctx
+// ends, or if another caller's write has already stored c.
 func (q *commitQueue) awaitNextWrite(ctx context.Context, c *commit) {
 	pause := time.Until(q.nextWrite)
 	if pause <= 0 {
@@ -119,7 +123,8 @@ func (q *commitQueue) awaitNextWrite(ctx context.Context, c *commit) {
 	}
 }
 
-// commit is one call of UpdateChains. err is read after done is closed.
+// commit holds the arguments and the result of one call of UpdateChains. The result, err, may only
+// be read once the done channel is closed.
 type commit struct {
 	epoch   uint64
 	changes []ChainChange

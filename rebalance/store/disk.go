@@ -166,8 +166,9 @@ func (s *diskStore) commitAll() {
 	}
 }
 
-// commitsEnded closes the store after a crash: the commit may or may not have happened, so the
-// cache can no longer be trusted.
+// commitsEnded is called when the goroutine that commits writes has exited. If that goroutine
+// panicked, commitsEnded closes the store. It is unknown whether the last commit reached the disk,
+// so the cache can no longer be trusted.
 func (s *diskStore) commitsEnded(crash error) {
 	s.crash = crash
 	close(s.ended)
@@ -198,8 +199,9 @@ func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *disk
 
 func (w *diskWrite) size() int { return len(w.key) + len(w.value) }
 
-// commit validates each write as if the preceding ones had been applied, stores the accepted writes
-// in one transaction, and answers all callers.
+// commit stores a batch of writes in one transaction, and gives each caller its result. A write
+// whose expected revision is wrong fails on its own. The revisions are checked in order, so each
+// write sees the effect of the writes before it in the batch.
 func (s *diskStore) commit(writes []*diskWrite) {
 	var changes []Change
 	last := s.cache.revision // only this goroutine writes to it
@@ -233,8 +235,8 @@ func (s *diskStore) commit(writes []*diskWrite) {
 	}
 }
 
-// refuse returns the error with which w must fail, or nil. found is the current
-// revision of w's key.
+// refuse checks whether the write can be applied, given the revision that its key has now. It
+// returns the error for the caller, or nil if the write may go ahead.
 func (w *diskWrite) refuse(found uint64) error {
 	switch {
 	case w.ctx.Err() != nil:

@@ -11,23 +11,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// SchemaVersion is the version of the documents that this package reads and writes. Older stores
-// are converted first; newer ones need a newer program.
+// SchemaVersion is the version of the format in which this package reads and writes documents. A
+// store in an older format has to be converted first. A store in a newer format needs a newer
+// program.
 const SchemaVersion = 1
 
-// BucketDoc is the stored document of a bucket: its map, its nodes and its collections. The
-// bucket's earlier maps are stored separately.
+// BucketDoc is the store's record of a bucket: its map, its nodes and its collections. The bucket's
+// earlier maps are stored separately.
 //
-// If the store has been replaced with an older copy of itself, the document may have an outdated
-// map, and applying that map could give vbuckets a second active. So the manager changes no bucket
-// until it has compared the document with the nodes. If the nodes have a newer map, the bucket has
-// to be adopted, which means that the document is rebuilt from the nodes' map. The fields Clients
-// and Collections are corrected even without an adoption: the manager keeps Clients up to date
-// anyway, and it merges Collections with the nodes' manifests.
+// If the store is replaced with an older copy, such as a backup, the record may be outdated. The
+// manager deals with that as follows:
 //
-// If a bucket was deleted after the older copy was made, the manager creates it again, and reports
-// that it has lost all documents. If a bucket was created after the copy was made, the manager
-// doesn't know it until it is adopted.
+//   - It changes no bucket until it has compared the record with the nodes, because applying an
+//     outdated map could give a vbucket a second active. If the nodes have a newer map, the record
+//     must be rebuilt from that map. This is called adopting the bucket.
+//   - It corrects the Clients and Collections fields even without an adoption. It refreshes Clients
+//     anyway, and merges Collections with the nodes' manifests.
+//   - If a bucket was deleted after the copy was made, the manager creates the bucket again, and
+//     reports that all its documents are lost.
+//   - If a bucket was created after the copy was made, the manager doesn't know the bucket until it
+//     is adopted.
 type BucketDoc struct {
 	// Name and UUID identify the bucket. If a bucket is deleted and created again, it
 	// gets a new UUID.
@@ -115,8 +118,9 @@ func (e *CorruptError) Error() string {
 
 func (e *CorruptError) Unwrap() error { return e.Err }
 
-// document is the stored form of a bucket. Chains refer to nodes by their index in Nodes, which
-// keeps a map of 65 536 vbuckets well below the size limit of common stores; -1 means undefined.
+// document is the JSON form of a [BucketDoc]. To save space, its chains hold indexes into the Nodes
+// field instead of names, with -1 for an empty slot. That keeps even a map of 65 536 vbuckets well
+// below the size limit of common stores.
 type document struct {
 	Schema   int        `json:"schema"`
 	Name     string     `json:"name"`
@@ -304,8 +308,9 @@ func (d *documentCache) decode(key string, value []byte, revision uint64) (Bucke
 	return doc, err
 }
 
-// keep caches a document, which must equal what decoding returns, and must not be modified
-// afterwards.
+// keep adds a document to the cache, unless the cache already has that revision or a later one. The
+// document must be exactly what decoding the stored value would produce. The caller must not modify
+// it afterwards.
 func (d *documentCache) keep(key string, doc BucketDoc) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

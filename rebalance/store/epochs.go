@@ -6,12 +6,12 @@ import (
 	"sync"
 )
 
-// epochQueue batches concurrent calls of [Buckets.NextEpoch]. A failover takes an epoch for every
-// bucket at once. If each caller incremented the counter by itself, only one of them would succeed
-// per commit.
+// epochQueue lets concurrent calls of [Buckets.NextEpoch] share one write to the epoch counter.
+// Such calls are common, because a failover needs an epoch for every bucket at once. If each caller
+// did its own compare-and-set on the counter, all but one would conflict and have to try again.
 type epochQueue struct {
-	// writing is a semaphore for the caller that increments the counter, on behalf of
-	// all who are waiting.
+	// writing is a semaphore with one slot. The caller that holds it allocates the epochs for all
+	// waiting callers.
 	writing chan struct{}
 
 	mu      sync.Mutex

@@ -14,24 +14,30 @@ import (
 
 const (
 	erasuresKey = "erasures"
-	// droppedErasuresKey has the erasures that [Restore] has dropped, until a manager has reported
-	// them. They are never carried out. Releases before 1.3 ignore the key.
+	// droppedErasuresKey lists the unfinished flushes and bucket deletions that [Restore] found in a
+	// backup, and cancelled: see [Erasure]. They are never carried out, and are only kept until a
+	// manager has reported them. Releases before 1.3 ignore the key.
 	droppedErasuresKey = "dropped-erasures"
 )
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
-// An erasure is dangerous if the store has been replaced with an older copy of itself. The nodes
+// An erasure is dangerous if it comes from an older copy of the store, such as a backup. The nodes
 // may have carried it out long ago, and repeating it would delete the documents that were written
-// since. So [Restore] drops all erasures. The manager also drops a bucket's erasures when it adopts
-// the bucket from the nodes, or finds it in [Buckets.Copied] at startup, unless the nodes' maps
-// show that the store is up to date. The price is that a node which has really missed an erasure
-// keeps its documents, so the manager logs every erasure that is dropped.
+// since. So erasures are dropped in these cases:
 //
-// An older store that was put in place without Restore, for example by copying its file, has no
-// mark that shows its age. The manager then relies on noticing that the nodes have a newer map, in
-// which case it doesn't carry out the erasure. But engines lose their map when they restart. If all
-// of them have restarted, nothing shows that the erasure is over, and it is repeated.
+//   - [Restore] drops all erasures in the backup.
+//   - The manager drops a bucket's erasures when it rebuilds the bucket's record from the nodes, or
+//     when it finds at startup that [Buckets.Copied] lists the bucket as possibly outdated. It
+//     keeps them if the nodes' maps show that the store is up to date.
+//
+// A node that has really missed a dropped erasure keeps its documents. So the manager logs every
+// erasure that is dropped.
+//
+// One risk remains if the older store was put in place without Restore, for example by copying its
+// file. The manager can then only tell that the store is outdated because the nodes have a newer
+// map, in which case it doesn't carry out the erasure. But engines lose their map when they
+// restart. If all of them have restarted, the erasure is repeated.
 type Erasure struct {
 	Bucket string `json:"bucket"`
 	// UUID is the bucket's UUID.
@@ -42,8 +48,9 @@ type Erasure struct {
 	Config string `json:"config"`
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
-	// Serving lists the members of Nodes that may have kept serving clients after the flush, and
-	// Flushed is when the flush ended. Both fields were added in 0.7, and older programs drop them.
+	// Serving lists the nodes that have missed a flush, and may have gone on serving clients
+	// afterwards. It is a subset of Nodes. Flushed is the time when the flush ended. Release 0.7
+	// added both fields, and older programs drop them.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
 }
@@ -92,8 +99,9 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 	}
 }
 
-// ReportDroppedErasures calls report for each erasure that [Restore] has dropped, and then removes
-// the record of those erasures.
+// ReportDroppedErasures tells the caller about the unfinished flushes and bucket deletions that
+// [Restore] found in a backup, and cancelled: see [Erasure]. It calls the given function for each
+// of them. It then deletes the list, so that they aren't reported again.
 func (b *Buckets) ReportDroppedErasures(ctx context.Context, report func(Erasure)) error {
 	var dropped []Erasure
 	revision, err := readJSON(ctx, b.store, droppedErasuresKey, &dropped)
@@ -106,8 +114,9 @@ func (b *Buckets) ReportDroppedErasures(ctx context.Context, report func(Erasure
 	return b.store.Delete(ctx, droppedErasuresKey, revision)
 }
 
-// droppedErasures returns the value of droppedErasuresKey for a store that is restored from backup,
-// or nil if there is nothing to report.
+// droppedErasures lists the unfinished flushes and bucket deletions that a restore from this backup
+// cancels. It includes any that an earlier restore has cancelled, but that haven't been reported
+// yet. The result is the JSON to store under droppedErasuresKey, or nil if the list is empty.
 func droppedErasures(ctx context.Context, backup Store) ([]byte, error) {
 	var unreported []Erasure
 	if _, err := readJSON(ctx, backup, droppedErasuresKey, &unreported); err != nil {

@@ -49,10 +49,11 @@ func OpenFile(path string) (Store, error) {
 	return New(disk)
 }
 
-// A new file is written under another name and then put in place in one step, so that a kill in
-// between leaves either no store or a complete one.
+// A new store file is first written under a temporary name, and then linked to its real name. So if
+// the process is killed at any point, there is either a complete store or none.
 
-// unfinished is the infix in the temporary name of a store's file, followed by a number.
+// unfinished marks the temporary file in which a new store is created. For example, the temporary
+// file for "state.db" has a name like "state.db.new-123".
 const unfinished = ".new-"
 
 // makeFile creates an empty store at path, unless the file already exists. If several calls race,
@@ -92,8 +93,9 @@ func makeFile(path string) error {
 	return nil
 }
 
-// removeUnfinished removes the temporary files that killed processes have left. The caller has the
-// store open, so no other process can be creating it successfully now.
+// removeUnfinished deletes the temporary files left behind by processes that were killed while
+// creating the store. The caller has the store open, so the store already exists. If another
+// process is still writing such a file, it couldn't put that file in place anyway.
 func removeUnfinished(path string) {
 	entries, err := os.ReadDir(filepath.Dir(path))
 	if err != nil {

@@ -36,8 +36,8 @@ const (
 	headSize   = 24
 	recordHead = 16
 	maxFileKey = bbolt.MaxKeySize
-	// lockTimeout is shorter than bbolt's pause between attempts to get the lock, so it
-	// tries only once.
+	// lockTimeout makes bbolt try only once to lock the file. That works because it is shorter than
+	// bbolt's pause between two attempts.
 	lockTimeout = time.Millisecond
 )
 

@@ -12,16 +12,21 @@ import (
 // lower revision, so it gets a new, higher generation.
 
 const (
-	// generationKey has the store's generation. If the store is replaced with an older copy of
-	// itself, this number may be lower than generations that were in use meanwhile. The next
-	// generation is still higher than all of those, for two reasons. [nextGeneration] derives it
-	// from the clock. And when the manager adopts a bucket from the nodes, it passes the generation
-	// of their map to [Buckets.Renew].
+	// generationKey holds the store's generation, the first part of every map's [Version].
+	//
+	// If the store is replaced with an older copy, higher generations than this may already have been
+	// used. A new generation still exceeds them all, for two reasons:
+	//
+	//   - [nextGeneration] derives it from the current time.
+	//   - When the manager rebuilds a bucket's record from the nodes, it calls [Buckets.Renew], which
+	//     also goes beyond the generation of the nodes' map.
 	generationKey = "generation"
-	// copiedKey has the result of [Buckets.Copied]: the buckets that must be compared with the
-	// nodes before they are changed. If the store is replaced with an older copy of itself, the key
-	// may list a bucket that has already passed that check. That is harmless, because the manager
-	// just checks the bucket again.
+	// copiedKey lists the buckets whose records may be outdated, for example because they come from a
+	// backup. The manager must check such a bucket against its nodes before changing it: see
+	// [Buckets.Copied].
+	//
+	// If the store is replaced with an older copy, the list may include a bucket that has already
+	// been checked. That is harmless, because the manager just checks it again.
 	copiedKey = "copied"
 	// firstGeneration is the generation of a store that was never restored.
 	firstGeneration = 1
@@ -50,12 +55,12 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 	return max(found.value, firstGeneration), err
 }
 
-// Copied returns the buckets whose documents may be outdated. [Restore] and [Buckets.Renew] add all
-// buckets to this list, and [Buckets.Confirm] removes one. The result maps each bucket's name to
-// the version that its document had when the bucket was added.
+// Copied returns the buckets whose records may be outdated, because they come from a backup or
+// another old copy of the store. Before changing such a bucket, check that its nodes have no newer
+// map, and then call [Buckets.Confirm] to take it off the list.
 //
-// Before changing such a bucket, check that its nodes have no newer version of the map, and then
-// call Confirm.
+// [Restore] and [Buckets.Renew] put all buckets on the list. The result maps each bucket's name to
+// the version that its map had at that moment.
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 	copied, _, err := copiedVersions(ctx, b.store)
 	return copied, err
@@ -90,12 +95,15 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 	}
 }
 
-// Renew starts a new generation of a store that may be outdated, so that the maps published from
-// now on count as newer than all earlier ones. It returns the new generation, which is higher than
-// all earlier generations of the store, and higher than the argument published. For that argument,
-// pass the generation of the map on the nodes, or 0 if they have no map.
+// Renew prepares a store that may be outdated for further use. It raises the store's generation,
+// the first part of every map's [Version], so that nodes and clients accept the maps published from
+// now on as the newest.
 //
-// Renew also adds all buckets to [Buckets.Copied], with their current versions.
+// Pass the generation of the map that the nodes have, or 0 if they have none. Renew returns the new
+// generation, which is higher than that one, and higher than all of the store's earlier
+// generations.
+//
+// Renew also marks all buckets as possibly outdated: see [Buckets.Copied].
 func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	old, err := b.Generation(ctx)
 	if err != nil {
@@ -125,9 +133,10 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	return next, raiseCounter(ctx, b.store, generationKey, next)
 }
 
-// firstEpoch returns the first epoch of generation, which is higher than all epochs of earlier
-// generations. The jump is needed because an outdated store may not know the latest epochs that the
-// agents have seen.
+// firstEpoch returns the value to which the epoch counter jumps when the store starts a new
+// generation, as after a restore. The value is higher than any epoch of an earlier generation.
+// Without the jump, an outdated store could hand out lower epochs than the agents have already
+// seen.
 func firstEpoch(generation uint64) uint64 { return generation * 1000 }
 
 // nextGeneration returns the current Unix time, but at least last+1. Using the time gives different

@@ -10,9 +10,9 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store whose generation has been raised, for example
-	// by a restore: see [Version]. Programs that only support the first schema version would
-	// publish outdated maps from such a store.
+	// renewedFormat is the schema version of a store that has been restored or renewed, which raises
+	// the generation in its maps' [Version]. Programs that only support the first schema version
+	// would publish maps that count as outdated.
 	renewedFormat = 2
 	// erasuresFormat is the schema version of a store that has had an [Erasure], which is a flush
 	// or deletion of a bucket that some nodes still have to carry out. Older programs would never
@@ -32,9 +32,9 @@ const (
 	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket.
 	// Older programs would create a Couchstore bucket on engines that restart.
 	bucketKindsFormat = 6
-	// bucketSettingsFormat is the schema version of a store that has had a bucket with a maximum
-	// TTL, or another of the settings that came with 0.8. Older programs would reset them on
-	// engines that restart.
+	// bucketSettingsFormat is the schema version of a store in which a bucket has used a setting that
+	// was added in release 0.8, such as the maximum TTL. Older programs would reset those settings on
+	// any engine that restarts.
 	bucketSettingsFormat = 7
 )
 
@@ -64,7 +64,9 @@ func (b *Buckets) Format(ctx context.Context) (uint64, error) {
 // The function gets a warning for the operator. Call OnRollbackEnded before other goroutines use b.
 func (b *Buckets) OnRollbackEnded(warn func(warning string)) { b.warn = warn }
 
-// raiseFormat is the only way in which the schema version of an open store changes.
+// raiseFormat raises the store's schema version to the given value, unless it is already that high.
+// It warns if that rules out a downgrade. No other code may change the schema version of an open
+// store.
 func (b *Buckets) raiseFormat(ctx context.Context, format uint64) error {
 	before, err := b.Format(ctx)
 	if err != nil || before >= format {

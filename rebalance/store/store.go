@@ -86,17 +86,18 @@ type Leased interface {
 	Err() error
 }
 
-// Shared is a [Leased] store that knows which standby managers are waiting to take over its lease.
+// Shared is a [Leased] store that can list the standby managers that are waiting to take over.
 //
-// A manager that uses a Shared store gives up the lease if it can't do its work, so that a standby
-// can lead. It steps down in these cases:
+// With such a store, a leader that can't do its work steps down, so that a standby can lead. It
+// does so in two cases:
 //
 //   - It has been hanging for 10 s.
-//   - It has reached no agent for 10 s, and a standby is waiting that is fit to lead. If the
-//     manager has never reached an agent, and knows of no fault of its own, it waits a minute
-//     instead.
+//   - It has been unable to reach any agent for 10 s, and a standby is waiting that is fit to lead.
+//     The wait is a minute instead if the leader has never reached an agent, and its own fitness
+//     check finds nothing wrong.
 //
-// The cluster then stops and closes the store. Closing the store must release the lease.
+// To step down, the manager stops and closes the store. So closing the store must release the
+// lease.
 type Shared interface {
 	Leased
 	// Standbys lists the managers that are waiting to become the leader.
@@ -114,8 +115,8 @@ type Replicated interface {
 
 // Voter is a server of a [Replicated] store.
 type Voter struct {
-	// Hosts are the host names and addresses of the voter's machine, without ports. The manager
-	// uses them to tell whether the voter is on the same machine as a node.
+	// Hosts are the host names and IP addresses of the machine that runs this server, without ports.
+	// The manager uses them to tell whether a KV node runs on the same machine.
 	Hosts []string
 	Works bool
 }
@@ -129,9 +130,9 @@ type Standby struct {
 	// BucketKinds is false if the standby's release is too old to open a store that has had an
 	// ephemeral or Magma bucket.
 	BucketKinds bool `json:"bucket_kinds,omitempty"`
-	// ID distinguishes the standby from an earlier process with the same name and address. Settings
-	// is a summary of the standby's configuration, which the leader compares with its own. Both are
-	// optional. Since 0.8.
+	// ID identifies the standby, even if a previous manager had the same name and address. Settings
+	// summarises the standby's configuration, so that the leader can compare it with its own. Both
+	// fields are optional, and were added in release 0.8.
 	ID       string `json:"id,omitempty"`
 	Settings string `json:"settings,omitempty"`
 	// BucketSettings is false if the standby's release is older than 0.8: see

@@ -6,19 +6,20 @@ import (
 )
 
 const (
-	// termKey has the last term that was allocated: see [Buckets.NextTerm]. If the store is
-	// replaced with an older copy of itself, this number may be too low.
+	// termKey holds the last leadership term that [Buckets.NextTerm] has allocated.
 	//
-	// That doesn't matter after [Restore], which starts a new generation: any term of that
-	// generation outranks all terms of earlier ones. If the copy was put in place without Restore,
-	// the manager stops as soon as an agent reports a later term than its own.
+	// If the store is replaced with an older copy, the agents may have seen later terms. That doesn't
+	// matter if the copy was installed with [Restore]. Restore raises the store's generation, and
+	// terms are compared by generation first. If the copy was installed in another way, the manager
+	// stops as soon as an agent reports a later term than its own.
 	termKey = "term"
-	// replacedKey has a [Replaced] record, which says that the agents now follow another manager.
-	// The record only applies within one generation, so it has no effect after [Restore].
+	// replacedKey holds a [Replaced] record, which says that another manager has taken over the
+	// agents. The record keeps this store's manager from taking them back after a restart. It has no
+	// effect after [Restore], which starts a new generation of the store.
 	//
-	// If the store is replaced with an older copy of itself without Restore, the record may be
-	// missing. A manager then starts on that store and allocates a new term. But the agents refuse
-	// that manager again, unless its new term is the latest that they have seen.
+	// If the store is replaced with an older copy in some other way, the record may be lost. A
+	// manager can then start on that store, and allocates a new leadership term. The agents still
+	// refuse that manager, unless its term is the latest that they have seen.
 	replacedKey = "replaced"
 )
 
@@ -32,16 +33,19 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 	return b.add(ctx, termKey, 1)
 }
 
-// Replaced records that a manager's term has ended, because the agents now follow another manager.
+// Replaced records that the manager of this store has lost the leadership, because the agents now
+// obey another manager.
 type Replaced struct {
 	Term Version `json:"term"`
-	// Node is the node whose agent reported the other manager. Copied means that the other manager
-	// had the same term, so it must have been working on a copy of this store.
+	// Node names the node whose agent reported that it obeys another manager. Copied is true if that
+	// manager had the same leadership term as ours, which means that it must be using a copy of this
+	// store.
 	Node   string `json:"node"`
 	Copied bool   `json:"copied,omitempty"`
 }
 
-// NoteReplaced records that a term has ended.
+// NoteReplaced records that another manager has taken over the agents. [Buckets.Replaced] reads the
+// record back after a restart.
 func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	for {
 		_, revision, err := b.store.Get(ctx, replacedKey)
@@ -54,9 +58,9 @@ func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	}
 }
 
-// Replaced returns the record saved by [Buckets.NoteReplaced], if it is about the latest term that
-// this store has allocated. Such a record means that a manager with a different, newer store has
-// ended that term. Otherwise Replaced returns nil.
+// Replaced reports whether a manager with a different, newer store has taken over the agents. If
+// so, it returns the record that [Buckets.NoteReplaced] has saved, and otherwise nil. The record no
+// longer counts once this store has allocated a new leadership term, or started a new generation.
 func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 	var r Replaced
 	if revision, err := readJSON(ctx, b.store, replacedKey, &r); err != nil || revision == 0 {

@@ -2,9 +2,11 @@ package vbmap
 
 import "slices"
 
-// placeActives gives every vbucket an active. Each node gets its share, rounded down or up. Subject
-// to that constraint, it first minimises the number of copies to build, and then the number of
-// actives that change.
+// placeActives chooses the active node of every vbucket. Its goals are, in order of priority:
+//
+//   - Each node gets its fair share of the actives, rounded down or up.
+//   - As few new copies as possible have to be built.
+//   - As few vbuckets as possible change their active.
 func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
 	// The vertices are the nodes, the vbuckets, source, sink, and a hub called anywhere, which has
@@ -40,9 +42,9 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// Some vbuckets have flowed through the hub, the vertex anywhere. The flow says how many of
-	// them each node gets, but not which ones. So list each node once for every such vbucket, and
-	// hand these entries out below.
+	// Some vbuckets were assigned to the hub vertex rather than to a particular node. The flow only
+	// says how many of them each node gets, not which ones. So make a list in which each node appears
+	// that many times. The loop below gives each of those vbuckets one entry from the list.
 	var free []int
 	for node, arc := range places {
 		for range f.flowOn(arc) {
@@ -70,8 +72,8 @@ func (p *plan) placeActives() {
 	}
 }
 
-// activeNodes returns, for each node, the active nodes for which it holds replicas. It returns nil
-// if replica nodes have not been chosen yet.
+// activeNodes returns, for each node, the nodes that may replicate to it. This is the inverse of
+// p.replicaNodes. It returns nil if p.replicaNodes hasn't been filled in yet.
 func (p *plan) activeNodes() [][]int {
 	if p.replicaNodes == nil {
 		return nil
@@ -85,12 +87,13 @@ func (p *plan) activeNodes() [][]int {
 	return activeNodes
 }
 
-// demandActives adds the edges from the nodes to sink. Their capacities give each node its share of
-// the actives, rounded down or up. The nodes must be the first vertices of f.
+// demandActives adds the edges that make the flow give each node its fair share of the actives,
+// rounded down or up. These edges lead from the nodes to the sink. The nodes must be the first
+// vertices of f.
 //
-// With server groups, the edges pass through one vertex per group, and the argument groups is the
-// first of these vertices. That holds each group to its share of the actives too, which matters
-// because a group's actives determine how many replicas the other groups get.
+// If there are server groups, the edges pass through one extra vertex for each group, so that each
+// group gets its fair share too. That matters because a group's number of actives determines how
+// many replicas the other groups get. The last argument is the number of the first such vertex.
 func (p *plan) demandActives(f *flow, sink, groups int) {
 	for node, share := range p.activeShare {
 		to := sink
@@ -107,15 +110,15 @@ func (p *plan) demandActives(f *flow, sink, groups int) {
 	}
 }
 
-// nobody is used in place of a node's number. It stands either for no node at all, or, when a cost
-// is computed, for any node that has no copy of the vbucket.
+// nobody is a placeholder for a node number, and normally means "no node". When it is passed to a
+// cost function, it means "any node that has no copy of the vbucket".
 const nobody = -1
 
 // costOfActive returns the cost of making node the active of vb.
 //
-// If vb has too few copies, one has to be built in any case. If the active changes too, the cost
-// favours the node that gets this new copy. Choosing a node that already has a copy would involve
-// one more node in the move.
+// One rule breaks ties for a vbucket that lacks a copy and also changes its active. Some node has
+// to build the missing copy anyway, so it is slightly cheaper to make that node the active.
+// Promoting an existing replica would involve one more node in the move.
 func (p *plan) costOfActive(vb, node int) int64 {
 	cost := seatToBuild * int64(p.copiesToBuild(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
 	if node != p.was[vb] || node == nobody {
@@ -136,12 +139,12 @@ func (p *plan) costOfActive(vb, node int) int64 {
 	return cost
 }
 
-// copiesToBuild returns how many copies of vb have to be built if node becomes its active. It
-// counts the active copy, unless node already has a copy, and each replica that no existing copy
-// can provide.
+// copiesToBuild returns how many new copies of vb, active and replicas together, have to be built
+// if node becomes its active.
 //
-// Once the plan has chosen its replica nodes (the nodes to which each node may replicate), an
-// existing copy can only serve as a replica if it is on one of the new active's replica nodes.
+// Existing copies reduce that number, as long as they can stay. Once p.replicaNodes has been filled
+// in, a copy can only stay as a replica if the new active is allowed to replicate to that copy's
+// node.
 func (p *plan) copiesToBuild(vb, node int) int {
 	built, stay := 1, 0
 	for _, held := range p.held[vb] {

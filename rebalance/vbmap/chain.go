@@ -21,7 +21,8 @@ func (c Chain) Active() string {
 	return c[0]
 }
 
-// Replicas returns the defined members after position 0, in order, as a new slice.
+// Replicas returns the nodes that hold replicas, in order, as a new slice. It leaves out empty
+// slots.
 func (c Chain) Replicas() []string {
 	if len(c) == 0 {
 		return nil
@@ -29,7 +30,7 @@ func (c Chain) Replicas() []string {
 	return c[1:].Members()
 }
 
-// Members returns the defined members in order, as a new slice.
+// Members returns the nodes in the chain, in order, as a new slice. It leaves out empty slots.
 func (c Chain) Members() []string {
 	var members []string
 	for _, node := range c {

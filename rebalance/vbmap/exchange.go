@@ -2,14 +2,17 @@ package vbmap
 
 import "slices"
 
-// exchanges checks and makes swaps in a finished plan, so that only swaps that make the plan no
-// worse are used. In a swap, two nodes trade their copies of two different vbuckets: an active for
-// an active, or a replica for a replica. So the number of copies on each node does not change.
+// exchanges has the helpers for fine-tuning a finished plan by swapping copies, and for checking
+// that a swap does no harm.
+//
+// In a swap, node A gives its copy of one vbucket to node B, and gets B's copy of another vbucket
+// in return. Both copies are actives, or both are replicas. So each node keeps the same number of
+// actives and of replicas.
 type exchanges struct {
 	*plan
-	// pairs[a] is the set of nodes that hold replicas of node a's actives. A swap must not add a
-	// node to any of these sets, so that the limit Params.MaxSlaves still holds. pairs is nil if
-	// that limit allows all nodes.
+	// pairs[a] is the set of nodes to which node a replicates in the plan. Swaps may not make a node
+	// replicate to any others, because that could exceed Params.MaxSlaves. The slice is nil if
+	// MaxSlaves lets every node replicate to all others.
 	pairs []map[int]bool
 }
 
@@ -35,8 +38,11 @@ func newExchanges(p *plan) exchanges {
 	return e
 }
 
-// isAllowed reports whether the nodes from and to can swap copies: from's copy of vb for to's copy
-// of other. The swap must not worsen the separation of groups, or add replica nodes.
+// isAllowed reports whether two nodes may swap their copies of two vbuckets. The first vbucket
+// would move from the first node to the second, and the second vbucket the opposite way.
+//
+// A swap is forbidden if it puts more copies of a vbucket into the same server group. It is also
+// forbidden if a node would have to replicate to a node that isn't in its set in e.pairs.
 func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	if e.groups == 1 && e.pairs == nil {
 		return true
@@ -50,8 +56,8 @@ func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	return allowed
 }
 
-// isPaired reports whether all replicas of a vbucket are on nodes that the node of its active may
-// replicate to.
+// isPaired reports whether e.pairs allows the vbucket's active node to replicate to each of the
+// vbucket's replicas.
 func (e *exchanges) isPaired(vb int) bool {
 	return e.pairs == nil || !slices.ContainsFunc(e.replica[vb], func(node int) bool { return !e.pairs[e.active[vb]][node] })
 }
@@ -64,8 +70,9 @@ func (e *exchanges) replaceCopy(vb, from, to, role int) {
 	}
 }
 
-// toBuild returns the cost of placing a copy of vb on node. The cost is slightly lower if node
-// still has an old copy to start from.
+// toBuild returns the cost of giving node a copy of vb. It is 0 if the node has a copy in the
+// current map. Otherwise the copy must be built, which is slightly cheaper if the node has outdated
+// data to start from.
 func (p *plan) toBuild(vb, node int) int {
 	switch {
 	case slices.Contains(p.held[vb], node):

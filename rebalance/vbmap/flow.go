@@ -48,7 +48,7 @@ func (f *flow) connect(from, to, room int, cost int64) int {
 	return len(f.edges) - 1
 }
 
-// flowOn is the number of units on an edge.
+// flowOn returns how much flow [flow.run] has sent over the edge with the given number.
 func (f *flow) flowOn(number int) int { return int(f.arcs[f.arcs[f.place[number]].back].room) }
 
 // residual is the number of units that an edge could still carry.
@@ -99,14 +99,16 @@ func (f *flow) prepare() {
 	f.current = make([]int32, f.vertices)
 }
 
-// reducedCost returns how much more it costs to reach the vertex a.to through the arc a than along
-// the cheapest known path. It is 0 for the arcs of a cheapest path.
+// reducedCost returns the cost of an arc, adjusted by the potentials of its two ends. It measures
+// how much of a detour the arc is: the result is 0 if the arc lies on a cheapest path from the
+// source, and higher otherwise.
 func (f *flow) reducedCost(from int32, a *arc) int64 {
 	return a.cost + f.potential[from] - f.potential[a.to]
 }
 
-// cheapest raises the potentials so that the arcs on the cheapest paths from source to sink have no
-// reduced cost. It returns false if there is no path.
+// cheapest finds the cheapest paths from source to sink, using Dijkstra's algorithm. It records the
+// result by adding each vertex's distance to f.potential. Afterwards, [flow.reducedCost] is 0 for
+// every arc on those paths. It returns false if the sink can't be reached.
 func (f *flow) cheapest(source, sink int32) bool {
 	for v := range f.distance {
 		f.distance[v] = unreached
@@ -167,9 +169,12 @@ func (f *flow) layer(source, sink int32) bool {
 	return false
 }
 
-// push sends flow from v to sink, and returns the amount sent, which doesn't exceed the argument
-// most. It only uses arcs that lead from one level to the next, as numbered by [flow.layer]. An arc
-// that has led to a dead end is skipped until the levels are computed again.
+// push is the depth-first search of Dinic's algorithm. It sends as much flow as it can from v to
+// the sink, up to the given limit, and returns the amount sent.
+//
+// It only follows arcs that lead one step further from the source, according to the levels that
+// [flow.layer] has computed. An arc that has led to a dead end isn't tried again until the levels
+// are recomputed.
 func (f *flow) push(v, sink, most int32) int32 {
 	if v == sink {
 		return most

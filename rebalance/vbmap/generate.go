@@ -45,14 +45,14 @@ type Params struct {
 	// Second, it assumes that a node which is in a past map, but not in the current map, has kept
 	// its data. All else being equal, that node gets the same copies again.
 	Past []Past
-	// OldCopies lists the outdated copies that nodes are known to have. It maps a node's name to
-	// vbuckets for which the node still has data, although it isn't in their chains in Current.
-	// Such a copy only has to catch up, so Generate prefers it to building a copy from scratch.
-	// Generate even prefers a map from Past that needs more moves, if fewer copies then have to be
-	// built from scratch.
+	// OldCopies tells Generate about outdated data that nodes still have. It maps a node's name to
+	// the vbuckets for which the node has data, although it isn't in their chains in Current. Entries
+	// for nodes that aren't in Nodes are ignored.
 	//
-	// If a node has an entry in OldCopies, Generate doesn't guess from Past which data that node
-	// has kept. Entries for nodes that aren't in Nodes are ignored.
+	// An outdated copy only has to catch up, so Generate prefers it to a copy that is built from
+	// scratch. To reuse more such copies, it will even choose a map from Past that needs more moves.
+	//
+	// For a node without an entry, Generate guesses from Past which data the node has kept.
 	OldCopies map[string][]uint16
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as

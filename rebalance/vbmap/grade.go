@@ -14,13 +14,15 @@ const (
 	gradeSizes         // deviation of nodes from their shares of data
 )
 
-// These are the relative costs of building a copy and of changing a vbucket's active (a handover).
+// These weights say how bad it is to build a new copy, compared with changing a vbucket's active (a
+// handover).
 //
-// The first pair applies if server groups or Params.MaxSlaves restrict where copies may go.
-// Avoiding the last few new copies can then take two handovers each, in vbuckets that would
-// otherwise not move. That isn't worthwhile, so a new copy costs slightly less than two handovers.
+// Normally copyAlone and handoverAlone apply. They make a single new copy cost more than any number
+// of handovers.
 //
-// The second pair applies otherwise. It makes one new copy cost more than all handovers together.
+// The InGroups weights apply if server groups or Params.MaxSlaves restrict where copies may go.
+// Avoiding one new copy can then take two handovers, in vbuckets that wouldn't otherwise move. That
+// is a bad trade, so a new copy costs slightly less than two handovers.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1
@@ -44,12 +46,11 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// visibleGrade is like [plan.grade], but measures the balance of replicas as a user would see it.
-// It subtracts each node's share from its number of replicas, and takes the largest difference
-// between two nodes of the same server group.
+// visibleGrade is like [plan.grade], but uses a simpler measure for the balance of replicas, one
+// that a user would notice: the largest gap between two nodes of the same server group. The gap is
+// in replicas, after subtracting each node's fair share.
 //
-// A difference of 1 is graded like none. If the replicas don't divide evenly, some nodes must get
-// one more, and it shouldn't matter which nodes a plan picks for that.
+// A gap of 1 counts as perfect, because it is unavoidable if the replicas don't divide evenly.
 func (p *plan) visibleGrade() grade {
 	g := p.grade()
 	beyond := make([]int, len(p.nodes))
@@ -74,7 +75,8 @@ func (p *plan) visibleGrade() grade {
 	return g
 }
 
-// cost is the cost of getting to the plan.
+// cost counts the new copies and the changes of actives that it takes to get from the current map
+// to the planned one.
 func (p *plan) cost() Cost {
 	var cost Cost
 	for vb, active := range p.active {
@@ -104,9 +106,9 @@ func (p *plan) loads() []int {
 	return loads
 }
 
-// excess returns by how many replicas node would miss its share, in either direction, if it had
-// load replicas. If the share isn't a whole number, both rounding it down and rounding it up count
-// as meeting it.
+// excess returns how far the given number of replicas is from the node's fair share, whether above
+// or below. A fractional share may be rounded either way. For example, with a share of 10.5, the
+// result is 0 for 10 or 11 replicas, and 1 for 9 or 12.
 func (p *plan) excess(node, load int) int {
 	most := p.share[node] + 1
 	if p.exact[node] {
@@ -115,7 +117,8 @@ func (p *plan) excess(node, load int) int {
 	return max(load-most, p.share[node]-load, 0)
 }
 
-// imbalance is the sum of the squared deviations from the nodes' shares.
+// imbalance measures how unevenly the plan spreads the replicas. It takes the difference between
+// each node's number of replicas and its fair share, and returns the sum of the squares.
 func (p *plan) imbalance() int {
 	sum := 0
 	for node, load := range p.loads() {
@@ -125,10 +128,12 @@ func (p *plan) imbalance() int {
 	return sum
 }
 
-// evenEnough reports whether the plan's replicas are so well balanced that improving the balance
-// isn't worth moving data. If all nodes have the same share of the replicas, each node must meet
-// its share. If the shares differ, as they can with server groups or weights, a node may miss its
-// share slightly: see [evenTolerance].
+// evenEnough reports whether the replicas are spread evenly enough that it isn't worth moving data
+// to do better.
+//
+// If all nodes should have the same number of replicas, each must have exactly that number, apart
+// from rounding. If server groups or weights give the nodes different targets, a small deviation is
+// accepted: see [evenTolerance].
 func (p *plan) evenEnough() bool {
 	if slices.Min(p.share) == slices.Max(p.share) {
 		return p.imbalance() == 0
@@ -141,9 +146,8 @@ func (p *plan) evenEnough() bool {
 	return true
 }
 
-// evenTolerance sets how far a node may be from its share of the replicas in [plan.evenEnough]: by
-// one replica, plus the share divided by evenTolerance. The current map isn't changed merely to
-// correct such a deviation.
+// evenTolerance sets how much imbalance [plan.evenEnough] accepts rather than move data. A node
+// that should have n replicas may be off by up to 1 + n/evenTolerance.
 const evenTolerance = 16
 
 // isPerfect reports whether the plan's map leaves nothing to improve: its copies are in separate
@@ -154,11 +158,11 @@ func (p *plan) isPerfect() bool {
 	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || (p.kept && p.evenEnough()))
 }
 
-// betterThan reports whether p is a better plan than other. Both plans must be finished.
+// betterThan reports whether p is better than the given plan. Both must be finished.
 //
-// If other keeps the current map, p has to be clearly better. Server groups and Params.MaxSlaves
-// can make perfect balance impossible, and a slightly better balance then doesn't justify moving
-// data.
+// A plan that leaves the current map unchanged has an advantage: p doesn't beat it by balancing the
+// replicas only slightly better. Server groups and Params.MaxSlaves can make perfect balance
+// impossible, and small gains then aren't worth moving data for.
 func (p *plan) betterThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if other.kept && a[gradeGroups] == b[gradeGroups] && (4*a[gradeEven] > 3*b[gradeEven] || other.evenEnough()) {
@@ -167,15 +171,18 @@ func (p *plan) betterThan(other *plan) bool {
 	return slices.Compare(a[:], b[:]) < 0
 }
 
-// noDearerThan reports whether p, a plan that reuses a past map, can replace a newly generated
-// plan. It can if it separates and balances the copies just as well, and needs no more new copies
-// or changes of actives.
+// noDearerThan decides whether to reuse a past map. The receiver is the plan that reuses the map,
+// and the argument is the best plan that was generated afresh. It returns true if the receiver
+// meets all of these conditions:
 //
-// If the actives don't divide evenly, some nodes get one more than the rest. The two plans may give
-// those extra actives to different nodes, so p is allowed the changes of actives that this causes.
+//   - It keeps each vbucket's copies in separate server groups at least as well.
+//   - It spreads the replicas at least as evenly, or evenly enough.
+//   - It builds no more new copies.
+//   - It changes no more actives, apart from a small allowance: see [plan.countRoundedUp].
 //
-// If Params.OldCopies is set, the plan that builds fewer copies from scratch is preferred, even if
-// it has more new copies or changes of actives in total.
+// If Params.OldCopies is set, and one plan builds fewer copies from scratch, that replaces the last
+// two conditions: the receiver must be that plan. Its replicas may then also be less even, as long
+// as another rebalance wouldn't move them.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] {
@@ -189,7 +196,8 @@ func (p *plan) noDearerThan(other *plan) bool {
 	return even && mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()
 }
 
-// isFinal reports whether another rebalance would leave the plan's map as it is.
+// isFinal reports whether the planned map is stable: if it were the current map, another rebalance
+// would leave it unchanged.
 func (p *plan) isFinal() bool {
 	next := p.params
 	next.Current = p.chains()
@@ -198,8 +206,12 @@ func (p *plan) isFinal() bool {
 	return next.best().kept
 }
 
-// countRoundedUp counts the nodes that get new actives, and end up with one active more than their
-// rounded-down share.
+// countRoundedUp counts the nodes that gain actives under the plan, and end up with more than their
+// fair share rounded down.
+//
+// If the actives don't divide evenly, some nodes must get one extra, and two plans may pick
+// different nodes for it. So [plan.noDearerThan] allows a plan this many additional changes of
+// actives.
 func (p *plan) countRoundedUp() int {
 	now, then := make([]int, len(p.nodes)), make([]int, len(p.nodes))
 	for vb, active := range p.active {
@@ -217,8 +229,8 @@ func (p *plan) countRoundedUp() int {
 	return n
 }
 
-// sameGroup counts the replicas of vb that are in a group that already has a copy of vb. A replica
-// in the active's group counts twice.
+// sameGroup returns a penalty for copies of vb that share a server group. Each replica in the
+// active's group adds 2. Any other replica adds 1 if an earlier replica is in the same group.
 func (p *plan) sameGroup(vb int) int {
 	if p.groups == 1 {
 		return 0

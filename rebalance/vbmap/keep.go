@@ -8,9 +8,12 @@ import (
 // Often the best plan is to change nothing, or only to replace the leaving nodes with new ones.
 // This file tries those two plans.
 
-// keep makes the current map the plan. It returns false if that map isn't acceptable: a vbucket has
-// the wrong number of copies on the nodes that stay, the actives are unevenly spread, or a node
-// replicates to more nodes than Params.MaxSlaves allows.
+// keep tries the plan that changes nothing, and uses the current map as it is. It returns false in
+// any of these cases:
+//
+//   - A vbucket has too few or too many copies, not counting those on nodes that are leaving.
+//   - The actives are unevenly spread.
+//   - A node replicates to more nodes than Params.MaxSlaves allows.
 func (p *plan) keep() bool {
 	p.active, p.replica = p.was, make([][]int, len(p.held))
 	replicaNodes := make([]map[int]bool, len(p.nodes))
@@ -37,9 +40,9 @@ func (p *plan) keep() bool {
 	return true
 }
 
-// swap replaces the leaving nodes with the same number of new nodes, and changes nothing else,
-// which is the cheapest possible plan. It returns false if nodes aren't being replaced one for one,
-// or if the current map is not good enough.
+// swap tries the plan for a swap rebalance: each new node takes over all copies of one leaving
+// node, and nothing else changes. No plan can be cheaper. It returns false if the numbers of new
+// and leaving nodes differ, or if [plan.keep] rejects the resulting map.
 func (p *plan) swap() bool {
 	added := map[string]bool{}
 	for _, node := range p.nodes {

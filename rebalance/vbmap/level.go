@@ -2,13 +2,13 @@ package vbmap
 
 import "slices"
 
-// The replica nodes are chosen before the replicas are placed. With few replica nodes and few
-// vbuckets, the result is sometimes uneven. It is then corrected by moving single replicas, or all
-// the replicas that a node holds for one active node.
+// Each node may only replicate to a limited set of other nodes, and those sets are chosen before
+// the replicas are placed. If the sets are small and there are few vbuckets, some nodes can end up
+// with too many replicas. The code in this file corrects that afterwards.
 
-// level evens out the numbers of replicas on the nodes of each server group, by moving replicas
-// from one node to another. It only makes changes after which no node replicates to more nodes than
-// Params.MaxSlaves allows, so some imbalance may remain.
+// level moves replicas from fuller to emptier nodes within each server group, to even out their
+// numbers. Some imbalance may remain, because it never makes a node replicate to more nodes than
+// Params.MaxSlaves allows.
 func (p *plan) level() {
 	if p.replicas == 0 {
 		return
@@ -38,9 +38,10 @@ func (p *plan) level() {
 type leveller struct {
 	*plan
 	loads []int
-	// uses counts the replicas, by active node and replica node.
+	// uses[a][r] is the number of vbuckets that have their active on node a and a replica on node r.
 	uses []map[int]int
-	// on lists, for each node, the vbuckets of which it has or had a replica.
+	// on[n] lists the vbuckets that have a replica on node n. Entries aren't removed when a replica
+	// is moved away, so some may be stale.
 	on [][]int
 }
 
@@ -50,16 +51,16 @@ func (l *leveller) gap(from, to int) int {
 	return l.loads[from] - l.share[from] - (l.loads[to] - l.share[to])
 }
 
-// shift tries to move replicas off the node from and onto the node to, and reports whether it has
-// moved any.
+// shift tries to move replicas from the first node to the second, and reports whether it has moved
+// any.
 //
-// Each active node may only replicate to a limited set of nodes, its replica nodes. If the
-// destination is in that set, or the set has room for it, shift moves a single replica. Otherwise
-// the destination has to take the source's place in the set, so shift moves all replicas that the
-// source holds for that active node.
+// It normally moves a single replica. But that replica's active node may already replicate to as
+// many nodes as Params.MaxSlaves allows, and the destination may not be one of them. The
+// destination must then replace the source entirely. So shift moves all replicas that the source
+// holds for that active node.
 //
-// Every shift reduces the sum of the squared deviations from the nodes' shares, so [plan.level]
-// terminates.
+// Every shift makes the map strictly more even, measured by the sum of squared deviations. So the
+// loop in [plan.level] terminates.
 func (l *leveller) shift(from, to int) bool {
 	for _, vb := range l.on[from] {
 		activeNode := l.active[vb]

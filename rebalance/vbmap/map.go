@@ -47,7 +47,8 @@ func (m Map) Nodes() []string {
 	return nodes
 }
 
-// Aligned returns the map with [Chain.Aligned] applied to every chain.
+// Aligned returns a copy of the map in which every chain has the given length. Longer chains are
+// truncated, and shorter ones are padded with [Undefined].
 func (m Map) Aligned(copies int) Map {
 	aligned := make(Map, len(m))
 	for vb, chain := range m {
@@ -126,9 +127,10 @@ func Failover(m Map, nodes ...string) Map {
 	return left
 }
 
-// GracefulFailover returns the map that moves the actives off the given nodes wherever another copy
-// can take over. In each chain, the other members come first, then the given nodes, and then the
-// undefined members. Within these groups, the old order is kept.
+// GracefulFailover returns the map after a graceful failover of the given nodes. They keep their
+// copies, but move behind the other nodes in each chain. So they only stay active for vbuckets that
+// have no other copy. Otherwise the order is kept, and empty slots come last. For example, failing
+// over n0 turns [n0 n1 n2 -] into [n1 n2 n0 -].
 func GracefulFailover(m Map, nodes ...string) Map {
 	ordered := make(Map, len(m))
 	for vb, chain := range m {
@@ -145,8 +147,9 @@ type Stream struct {
 	Producer, Consumer string
 }
 
-// WantedStreams lists the replica streams that a map needs: from every defined active to each of
-// its defined replicas, sorted by vbucket and position.
+// WantedStreams lists the replication streams that a map needs, one from each vbucket's active to
+// each of its replicas. A vbucket without an active has none. The list is sorted by vbucket, and
+// then by the replica's position in the chain.
 func WantedStreams(m Map) []Stream {
 	var streams []Stream
 	for vb, chain := range m {

@@ -5,9 +5,11 @@ import (
 	"slices"
 )
 
-// Earlier maps of a bucket are worth trying again: a node that was failed over and comes back finds
-// the copies that it left, a replacement node takes over its predecessor's role, and a rebalance
-// that was stopped half-way continues to the same target.
+// It often pays to go back to an earlier map of a bucket:
+//
+//   - A node that returns after a failover gets the vbuckets for which it still has data.
+//   - A replacement node gets the vbuckets that its predecessor had.
+//   - A rebalance that was stopped half-way continues towards the same target.
 
 // Past is an earlier map of a bucket, which was balanced when it was made. See [Params].Past.
 type Past struct {
@@ -17,7 +19,7 @@ type Past struct {
 	Nodes []Node
 }
 
-// groups has the former group of each node, by name.
+// groups maps each node's name to the server group that the node was in when the map was made.
 func (p Past) groups() map[string]string {
 	groups := make(map[string]string, len(p.Nodes))
 	for _, node := range p.Nodes {
@@ -31,10 +33,12 @@ func (p Past) groups() map[string]string {
 	return groups
 }
 
-// readPast records in p.left which nodes may still have old copies of which vbuckets. If
-// Params.OldCopies has an entry for a node, readPast uses that entry. Otherwise it guesses, but
-// only for nodes that have no copy in the current map: it assumes that such a node still has its
-// copies from the newest past map that includes it.
+// readPast works out which nodes may still have outdated data of each vbucket, and stores the
+// result in p.left. It has two sources:
+//
+//   - If Params.OldCopies has an entry for a node, that entry is used.
+//   - If a node has no such entry and isn't in the current map, it is assumed to have kept its
+//     copies from the newest past map that includes it.
 func (p *plan) readPast() {
 	p.left = make([][]int, p.params.VBuckets)
 	present := map[int]bool{}
@@ -72,9 +76,9 @@ func (p *plan) readPast() {
 	}
 }
 
-// reuse makes a past map the plan, after substituting current nodes for that map's nodes. It
-// returns false if the map was made for a different number of vbuckets or nodes, or if the result
-// fails the checks of [plan.keep].
+// reuse tries to use a past map as the plan. Nodes that have since left are replaced with current
+// nodes. It returns false if the past map has a different number of vbuckets or nodes, or if
+// [plan.keep] rejects the result, for example as unbalanced.
 func (p *plan) reuse(past Past) bool {
 	if len(past.Map) != p.params.VBuckets {
 		return false
@@ -92,10 +96,12 @@ func (p *plan) reuse(past Past) bool {
 	return p.keepOf(renamed)
 }
 
-// successors returns, for each node of a past map, the current node that takes its place. A node
-// that still exists keeps its own place, unless it is now in a server group that doesn't correspond
-// to its former one. The remaining places are assigned so that as few copies as possible have to be
-// built. The second result is false if the numbers of nodes don't match.
+// successors decides which current node takes the place of each node in a past map. It maps old
+// names to current names, and returns false if the numbers of nodes differ.
+//
+// A node that is still in the cluster normally keeps its own place. It loses that place if it has
+// moved to a different server group. The vacant places are filled so that as few copies as possible
+// have to be built.
 func (p *plan) successors(past Past) (map[string]string, bool) {
 	then := past.groups()
 	if len(then) != len(p.nodes) {
@@ -136,12 +142,13 @@ func (p *plan) successors(past Past) (map[string]string, bool) {
 // allGroups stands for every group.
 const allGroups = -1
 
-// pairGroups matches the server groups of a past map with the current ones. The argument then has
-// each node's former group. The result maps each former group's name to the number of a current
-// group of the same size. Groups that have the most nodes in common are matched first.
+// pairGroups works out which current server group corresponds to each group of a past map, since
+// groups may have been renamed. It takes a map from node names to their former groups. It returns a
+// map from former group names to current group numbers.
 //
-// If the groups can't all be matched, the result has a single entry with the value [allGroups], so
-// that the nodes are matched regardless of their groups.
+// Only groups of the same size are paired, starting with those that have the most nodes in common.
+// If some group has no match, the result has a single entry with the value [allGroups], which tells
+// the caller to ignore groups.
 func (p *plan) pairGroups(then map[string]string) map[string]int {
 	one := map[string]int{"": allGroups}
 	sizes, now := map[string]int{}, make([]int, p.groups)
@@ -186,12 +193,14 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 	return paired
 }
 
-// These are the costs of giving a new node the copies that a departed node had in a past map: for
-// an active that changes, for a copy that is built from scratch, and for any copy that is built.
-// Each cost outweighs the sum of all smaller ones.
+// These costs are used when a past map is reused, to decide which new node replaces which departed
+// node. They are charged for each vbucket that the new node would take over: pairActive if the
+// vbucket's active changes, and pairToBuild if the node has to build a copy. Each cost is so large
+// that it outweighs all smaller ones together.
 const (
 	pairActive = 1
-	// pairWhole is added to pairToBuild if the node has no old copy of the vbucket to start from.
+	// pairWhole is an extra cost for a copy that must be built from scratch, because the node has no
+	// outdated data of the vbucket.
 	pairWhole   = int64(1) << 20
 	pairToBuild = int64(1) << 40
 )
@@ -199,8 +208,9 @@ const (
 // mostToAssign bounds the number of nodes that are paired by cost; with more, any pairing will do.
 const mostToAssign = 128
 
-// assign pairs each node that is gone with a new node, and returns the new nodes in the
-// order of gone.
+// assign chooses a replacement for each node of a past map that has left the cluster. It picks from
+// the added nodes, so that as little data as possible has to be copied. Element i of the result
+// replaces gone[i].
 func (p *plan) assign(past Map, gone []string, added []int) []int {
 	if len(gone) < 2 || len(gone) > mostToAssign {
 		return added
@@ -229,8 +239,9 @@ func (p *plan) assign(past Map, gone []string, added []int) []int {
 	return chosen
 }
 
-// costOfPairs returns, for each pair of a departed and a new node, the cost of giving the new node
-// the departed one's copies.
+// costOfPairs returns a matrix for choosing replacements for the departed nodes of a past map.
+// Element [i][k] is the cost of giving node added[k] all the copies that node gone[i] had in that
+// map.
 func (p *plan) costOfPairs(past Map, gone []string, added []int) [][]int64 {
 	cost := make([][]int64, len(gone))
 	rows, columns := map[string]int{}, map[int]int{}

@@ -6,9 +6,14 @@ import (
 	"slices"
 )
 
-// plan is a map under construction. Nodes are identified by numbers, which are shuffled for each
-// plan so that no name is preferred. A plan is built in three steps: place the actives, choose the
-// replica nodes of each active node, and place the replicas.
+// plan is a vbucket map under construction. It refers to nodes by number. The numbers are assigned
+// at random for each plan, so that a node's name doesn't affect what the node gets.
+//
+// A plan is normally built in three steps:
+//
+//   - Choose each vbucket's active.
+//   - Choose, for each node, the set of nodes to which it may replicate (its "replica nodes").
+//   - Place each vbucket's replicas on the replica nodes of its active.
 type plan struct {
 	params Params
 	rng    *rand.Rand
@@ -23,27 +28,30 @@ type plan struct {
 	// too few nodes.
 	replicas int
 
-	// held lists, for each vbucket, the nodes that have a copy and are not leaving, in the order of
-	// the current chain. was holds each vbucket's current active, or -1 if there is none or it is
-	// leaving.
+	// held[vb] lists the nodes that have a copy of the vbucket in the current map, in chain order.
+	// was[vb] is the vbucket's current active, or -1 if it has none. Both ignore the nodes that are
+	// leaving the cluster.
 	held [][]int
 	was  []int
 	// left lists, for each vbucket, the returning nodes that may still have an old copy of it.
 	// These nodes aren't in its current chain.
 	left [][]int
 
-	// The results of the three steps: each vbucket's active, each node's replica nodes, and each
-	// vbucket's replicas.
+	// These fields are the plan's result. active[vb] is the node that gets the vbucket's active, and
+	// replica[vb] lists the nodes that get its replicas. replicaNodes[n] lists the nodes to which
+	// node n may replicate.
 	active       []int
 	replicaNodes [][]int
 	replica      [][]int
-	// activeShare and share are indexed by node. They are the number of actives and the number of
-	// replicas that the node should have, both rounded down. groupShare is the number of actives
-	// that each server group should have. It is nil if there is only one group.
+	// share, activeShare and groupShare are the targets for a balanced map. Node n should have
+	// share[n] replicas and activeShare[n] actives, both rounded down. Server group g should have
+	// groupShare[g] actives. groupShare is nil if there is only one group.
 	share, activeShare, groupShare []int
-	// exact says, by node, whether its share of replicas is a whole number.
+	// exact[n] is true if node n's target number of replicas is a whole number, so that share[n]
+	// wasn't rounded.
 	exact []bool
-	// handover is the cost that the flow networks charge for changing a vbucket's active.
+	// handover is the cost of changing a vbucket's active, in the minimum-cost flow problems that
+	// place the copies.
 	handover int64
 
 	// kept means that the plan is the unchanged current map.
@@ -77,7 +85,8 @@ func newPlan(p Params, rng *rand.Rand) *plan {
 	return plan
 }
 
-// read records the copies on nodes that stay.
+// read fills in p.held and p.was, which say where the given map has each vbucket's copies and its
+// active. It skips the nodes that are leaving the cluster.
 func (p *plan) read(current Map) {
 	p.held, p.was = make([][]int, p.params.VBuckets), make([]int, p.params.VBuckets)
 	for vb := range p.held {
@@ -130,10 +139,12 @@ func (p *plan) byActive() [][]int {
 	return vbuckets
 }
 
-// chains converts the finished plan to a map. In each chain, the replicas whose nodes already had a
-// copy come first, in their old order, so that a chain with the same members doesn't change. The
-// new replicas follow. A failover promotes the first replica, so they are ordered to make each node
-// the first replica about equally often.
+// chains converts the finished plan to a [Map], and decides the order of the replicas in each
+// chain.
+//
+// Existing copies come first and keep their order, so that a chain isn't changed needlessly. New
+// replicas follow. They are ordered so that each node is the first replica about equally often,
+// because a failover promotes the first replica.
 func (p *plan) chains() Map {
 	m := make(Map, p.params.VBuckets)
 	first := make([]int, len(p.nodes))

@@ -2,13 +2,17 @@ package vbmap
 
 import "slices"
 
-// If only a few replica nodes are allowed, or there are many vbuckets, replicas are placed in two
-// steps. First, each pair of active node and replica node gets a quota of replicas; the work for
-// this step does not depend on the number of vbuckets. Then vbuckets are chosen for one active node
-// at a time, which gives many small flow problems instead of one large one.
+// For large maps, placing all replicas with one minimum-cost flow would take too long. This file
+// splits the problem into two steps.
+//
+// The first step only decides numbers: how many replicas of node A's actives go to node B, for each
+// pair of nodes. Its running time doesn't depend on the number of vbuckets. The second step picks
+// the actual vbuckets, for one active node at a time. That gives many small flow problems instead
+// of one large one.
 
-// shareReplicas gives every vbucket its replicas, in the two steps that are described above.
-// [plan.placeReplicas] calls it if the problem is too large for a single flow.
+// shareReplicas places all replicas, for a map that is too large for [plan.placeReplicas] to solve
+// as a single flow problem. It first decides how many replicas each node sends to each other node,
+// and then picks the vbuckets.
 func (p *plan) shareReplicas() {
 	byActive := p.byActive()
 	quotas := p.quotas(byActive)
@@ -17,9 +21,9 @@ func (p *plan) shareReplicas() {
 	}
 }
 
-// quotas decides how the replicas of each node's actives are divided among that node's replica
-// nodes. In the result, `result[a][i]` is the number of replicas that go to the node
-// `p.replicaNodes[a][i]`.
+// quotas decides how many replicas each node sends to each of the nodes to which it may replicate.
+// It doesn't choose the vbuckets yet. Element `[a][i]` of the result is the number of node a's
+// actives that get a replica on node `p.replicaNodes[a][i]`.
 func (p *plan) quotas(byActive [][]int) [][]int {
 	nodes, pairs := len(p.nodes), 0
 	for _, replicaNodes := range p.replicaNodes {
@@ -55,11 +59,13 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				gateways[p.group[replicaNode]] = gateway
 				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// Four edges lead to the replica node, so that each further replica costs at least as
-			// much as the one before. The first edge is free, and has room for the copies that the
-			// node holds now. The second is for its old copies, which have to catch up. The third
-			// is for copies built from scratch, up to the number that an even spread would give the
-			// node. The fourth is for any beyond that.
+			// A replica costs more the less of its data the node already has. Model that with four
+			// parallel edges to the node, from cheapest to dearest:
+			//
+			//   - Copies that the node has in the current map. These are free.
+			//   - Copies for which the node has outdated data, and only has to catch up.
+			//   - Copies built from scratch, until the node has an even share of these replicas.
+			//   - Copies built from scratch beyond that share.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))
 			for _, part := range [4]struct {
@@ -87,10 +93,12 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 	return quotas
 }
 
-// addGateway adds the edges that lead to gateway, the vertex through which replicas enter one
-// server group. The edges' costs keep the copies of a vbucket in different groups. One replica per
-// vbucket may enter for free, and further ones are expensive. If home is true, the active is in
-// this group, so every replica is expensive. If there is only one group, all replicas are free.
+// addGateway adds the edges that discourage putting several copies of a vbucket in one server
+// group. The edges lead to the gateway vertex, through which all replicas for that group must pass.
+//
+// The first replica of each vbucket passes for free, and further ones are expensive. If the group
+// already has the active (home is true), even the first is expensive. If the cluster has only one
+// group, all replicas are free.
 func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	switch {
 	case p.groups == 1:
@@ -103,8 +111,9 @@ func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	}
 }
 
-// distribute places the replicas of activeNode's vbuckets, giving each replica node the
-// number in quotas.
+// distribute places the replicas of all vbuckets that are active on one node. The node
+// p.replicaNodes[activeNode][i] is to get quotas[i] of them. Within those numbers, it prefers nodes
+// that already have a vbucket's data.
 func (p *plan) distribute(activeNode int, vbuckets, quotas []int) {
 	replicaNodes := p.replicaNodes[activeNode]
 	source, sink := len(replicaNodes), len(replicaNodes)+1

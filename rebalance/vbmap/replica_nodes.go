@@ -15,7 +15,8 @@ import (
 // mostCandidates, each node replicates to fewer nodes than Params.MaxSlaves allows.
 const mostCandidates = 1 << 22
 
-// chooseReplicaNodes chooses each node's replica nodes.
+// chooseReplicaNodes decides to which other nodes each node may replicate its actives, within the
+// limit of Params.MaxSlaves. It stores the result in p.replicaNodes.
 func (p *plan) chooseReplicaNodes() {
 	nodes := len(p.nodes)
 	limit := min(p.params.replicaNodes(), max(p.replicas, mostCandidates/p.params.VBuckets))
@@ -41,13 +42,13 @@ func (p *plan) chooseReplicaNodes() {
 type relation struct {
 	*plan
 	limit int
-	// uses is a table in which uses[a][r] is the number of vbuckets that are active on node a and
-	// have a copy on node r, a possible replica node.
+	// uses[a][r] counts the vbuckets that will be active on node a, and for which node r already has
+	// data. The higher it is, the more copying is saved if node a replicates to node r.
 	uses []map[int]int
-	// even[a] is the number of replicas that each of node a's replica nodes would get if the
-	// replicas of a's actives were spread evenly over them, rounded up.
+	// even[a] is how many replicas node a would send to each of its replica nodes if it spread them
+	// evenly. It is rounded up.
 	even []int
-	// activeNodes[n] is the number of nodes that have been chosen to replicate to node n.
+	// activeNodes[n] counts the nodes that replicate to node n, according to the choices made so far.
 	activeNodes []int
 	// surplus[n] estimates how many replicas node n will get with the choices made so far, minus
 	// the number that it should have. It is negative if the node will get too few.
@@ -76,8 +77,9 @@ func newRelation(p *plan, limit int) *relation {
 	return r
 }
 
-// uses counts, for each active node and each other node, how many of the active node's vbuckets
-// have a copy on the other node.
+// uses counts, for each pair of nodes, the vbuckets that are active on the first node and have a
+// copy on the second. Its arguments list the active vbuckets of each node, and the nodes that have
+// a copy of each vbucket.
 func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	uses := make([]map[int]int, len(p.nodes))
 	for node, vbuckets := range byActive {
@@ -93,9 +95,9 @@ func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	return uses
 }
 
-// supply estimates how many replicas of activeNode's vbuckets replicaNode will hold, if it is
-// chosen to hold any. That is the number of such copies that it already has, or the number that an
-// even spread would give it, whichever is larger.
+// supply estimates how many replicas replicaNode will get from activeNode, if activeNode replicates
+// to it. It assumes that replicaNode gets an even share of those replicas, or keeps the copies that
+// it already has if those are more.
 func (r *relation) supply(activeNode, replicaNode int) int {
 	return max(r.uses[activeNode][replicaNode], r.even[activeNode])
 }
@@ -114,9 +116,9 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep makes the first choices of replica nodes. For each active node, it picks nodes that already
-// have copies of that node's vbuckets, starting with the node that has the most. It stops short of
-// the limit if room is still needed for replica nodes in other server groups.
+// keep starts each node's list of replica nodes, which are the nodes to which it may replicate. To
+// save copying, it picks nodes that already have data of that node's actives, beginning with the
+// one that has the most. It leaves enough places in the list for nodes from other server groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))
@@ -134,9 +136,10 @@ func (r *relation) keep() {
 	}
 }
 
-// groupsMissing supposes that the node next is added to the nodes to which activeNode replicates.
-// It returns how many further nodes would still have to be added, from other server groups, to
-// separate the copies of a vbucket as far as the groups allow.
+// groupsMissing helps to reserve places for other server groups in the list of nodes to which
+// activeNode replicates. To keep a vbucket's copies apart, that list needs enough nodes from enough
+// other groups. groupsMissing returns how many such nodes the list would still lack after adding
+// the given node.
 func (r *relation) groupsMissing(activeNode, next int) int {
 	if r.groups == 1 {
 		return 0
@@ -152,9 +155,10 @@ func (r *relation) groupsMissing(activeNode, next int) int {
 	return max(0, min(r.replicas, r.groups-1)-(len(seen)-1), min(r.replicas, len(r.nodes)-r.size[home])-away)
 }
 
-// admit finds replicas for the nodes that would get fewer than their share, such as new nodes. It
-// lets each such node take the place of fuller nodes in other nodes' lists of replica nodes, until
-// the node can expect its share or no more places can be spared.
+// admit makes sure that underused nodes, such as new ones, can get their fair share of replicas. A
+// node only gets replicas from the nodes that list it in r.replicaNodes. So admit puts each
+// underused node on more of those lists, in place of nodes that would get more. It stops when the
+// node can expect its share, or when no entry can be replaced.
 func (r *relation) admit() {
 	for _, node := range r.rng.Perm(len(r.nodes)) {
 		for r.surplus[node] < 0 && r.makeRoom(node) {
@@ -162,8 +166,8 @@ func (r *relation) admit() {
 	}
 }
 
-// makeRoom puts node into one more node's list of replica nodes, in place of a node that is on that
-// list now. It returns false if [relation.dispensable] finds no entry to replace.
+// makeRoom lets one more active node replicate to the given node. The lists in r.replicaNodes have
+// a limited length, so it replaces an existing entry. It returns false if no entry can be spared.
 func (r *relation) makeRoom(node int) bool {
 	activeNode, place := r.dispensable(node)
 	if activeNode >= 0 {
@@ -172,10 +176,12 @@ func (r *relation) makeRoom(node int) bool {
 	return activeNode >= 0
 }
 
-// dispensable finds the entry r.replicaNodes[activeNode][place] that is best replaced with node. It
-// picks the entry whose node would still have the largest surplus of replicas afterwards. Among
-// equals, it picks the one whose node has the fewest existing copies of activeNode's vbuckets. The
-// result activeNode is -1 if no entry can be replaced.
+// dispensable looks for a place for the given node in the lists in r.replicaNodes, which say where
+// each node replicates to. It returns the indexes of the entry to replace, or -1 as the first
+// result if there is none.
+//
+// It picks the entry whose node can best afford to lose it: the node that would still be furthest
+// above its fair share of replicas. Ties go to the entry that wastes the fewest existing copies.
 func (r *relation) dispensable(node int) (activeNode, place int) {
 	activeNode = -1
 	most, least := r.surplus[node], 0
@@ -200,9 +206,9 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 	return activeNode, place
 }
 
-// onlyOfItsGroup reports whether replicaNode is the only node of its server group to which
-// activeNode replicates. It returns false if the two nodes are in the same group, which includes
-// the case of a single group.
+// onlyOfItsGroup reports whether activeNode depends on replicaNode to reach another server group.
+// That is so if replicaNode is in a different group from activeNode, and activeNode replicates to
+// no other node of that group.
 func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	if r.groups == 1 || r.closer(activeNode, replicaNode) {
 		return false
@@ -212,14 +218,15 @@ func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	})
 }
 
-// closer reports whether groups are in use and node is in the group of activeNode.
+// closer reports whether the two nodes are in the same server group. It always returns false if the
+// cluster has only one group.
 func (r *relation) closer(activeNode, node int) bool {
 	return r.groups > 1 && r.group[activeNode] == r.group[node]
 }
 
-// fill adds nodes to each node's list of replica nodes, until the list is as long as allowed. It
-// prefers nodes that are in another server group than the list's owner, and then nodes that are on
-// the fewest lists so far.
+// fill completes the lists in r.replicaNodes, so that each node replicates to as many nodes as
+// allowed. When it extends a node's list, it prefers nodes in other server groups. Among those, it
+// prefers the nodes that are on the fewest lists so far.
 func (r *relation) fill() {
 	rank := r.rng.Perm(len(r.nodes))
 	for range r.limit {

@@ -6,32 +6,37 @@ import "slices"
 // so that they act as priorities: no change to a placement can make up for one cost by saving
 // several smaller ones.
 const (
-	// replicaUneven is the cost of a slight imbalance, and applies in two cases. One is building a
-	// replica on a node that would then hold more of one active node's replicas than an even spread
-	// gives it. The other is giving a node more than its share of the replicas when it also has
-	// more than its share of the actives.
+	// replicaUneven is the smallest cost, and only breaks ties in favour of a more even map. It is
+	// charged in two cases:
+	//
+	//   - A new replica gives its node more than an even share of the replicas from one active node.
+	//   - A node gets more than its share of all replicas, and already has more than its share of the
+	//     actives.
 	replicaUneven = 1
-	// replicaWhole is added to replicaToBuild if the node has no old copy of the vbucket to start
-	// from.
+	// replicaWhole is an extra cost for a replica that must be built from scratch, because the node
+	// has no outdated data of the vbucket. It comes on top of replicaToBuild.
 	replicaWhole = int64(1) << 12
 	// Building a copy.
 	replicaToBuild = int64(1) << 24
-	// replicaTooMany is the cost of giving a node one replica more than its share, which is the
-	// number that it should have, rounded down. The second replica too many costs twice as much,
-	// and so on.
+	// replicaTooMany is the cost of overloading a node. It is charged for the first replica beyond
+	// the node's fair share, rounded down. The second such replica costs twice as much, and so on.
 	replicaTooMany = int64(1) << 38
 	// The cost of sharing a group with another replica of the vbucket. Sharing the active's group
 	// costs twice as much.
 	replicaSameGroup = int64(1) << 56
 )
 
-// mostAtOnce limits the size of the problem for which all replicas are placed with a single flow.
-// The size is roughly the number of vbuckets times the number of nodes to which a node may
-// replicate. Larger problems are split up by [plan.shareReplicas].
+// mostAtOnce is the size of the largest map whose replicas are all placed by solving one flow
+// problem. For larger maps, [plan.shareReplicas] solves many small problems instead. The size is
+// roughly the number of vbuckets times the number of nodes to which each node may replicate.
 const mostAtOnce = 1 << 16
 
-// placeReplicas gives every vbucket its replicas on the replica nodes of its active: in separate
-// groups, evenly spread, and with as few copies to build as possible.
+// placeReplicas chooses the nodes for every vbucket's replicas, among the nodes to which its active
+// may replicate. Its goals are, in order of priority:
+//
+//   - The copies of a vbucket are in different server groups.
+//   - Each node gets its fair share of the replicas.
+//   - As few new copies as possible have to be built.
 func (p *plan) placeReplicas() {
 	p.replica = make([][]int, p.params.VBuckets)
 	if p.replicas == 0 {
@@ -55,21 +60,22 @@ func (p *plan) placeReplicas() {
 	}
 }
 
-// replicaNet is the flow network that places replicas. Each unit of flow is a replica, and goes
-// from its vbucket to a node.
+// replicaNet is the flow network that places replicas. Each unit of flow is one replica, and
+// travels from the vbucket's vertex to the vertex of the node that gets the replica.
 //
-// If the node already has a copy of the vbucket, an edge leads straight to the node. A replica that
-// must be built first passes through an extra vertex, of which there is one for each pair of active
-// node and replica node. That vertex charges a little more once the pair has its even part of the
-// replicas, so new replicas are spread evenly over the pairs.
+// A replica that stays on its node goes there directly. A new replica passes through an
+// intermediate vertex, which is specific to the pair of its active node and its destination. Once
+// that pair has an even share of the active node's replicas, the vertex charges slightly more. So
+// each node's new replicas are spread evenly over the nodes to which it replicates.
 type replicaNet struct {
 	*plan
 	f            *flow
 	source, sink int
-	// pair[a][i] is the vertex through which the new replicas of node a's actives flow to the node
-	// replicaNodes[a][i].
+	// pair[a][i] is the intermediate vertex for new replicas whose active is on node a, and whose
+	// destination is node replicaNodes[a][i].
 	pair [][]int
-	// offers has the edges that can carry a replica, by vbucket.
+	// offers[vb] lists the nodes that could get a replica of the vbucket, each with the edge whose
+	// flow shows whether it did.
 	offers [][]offer
 	// vertices is the number of vertices in use.
 	vertices int
@@ -110,13 +116,13 @@ func newReplicaNet(p *plan) *replicaNet {
 	return n
 }
 
-// steps returns the capacities of the edges that carry a node's replicas beyond its share. The
-// caller makes each of these edges more expensive than the one before, so that excess replicas are
-// spread over the nodes.
+// steps helps to make each replica beyond a node's fair share cost more than the last, so that
+// excess replicas are spread over many nodes. The caller adds a series of increasingly expensive
+// edges from the node to the sink, and steps returns their capacities.
 //
-// The first edges carry one replica each. Later ones carry more, to keep the number of edges small.
-// That is less precise, but those edges are only used if the server groups are uneven, and
-// [plan.level] evens out the result afterwards.
+// The first capacities are 1. Later ones are larger, to keep the number of edges small. The lost
+// precision only matters if the server groups are uneven, and [plan.level] evens out the result
+// afterwards.
 func (p *plan) steps() []int {
 	const fine = 16
 	var steps []int
@@ -133,10 +139,10 @@ func (n *replicaNet) vertex() int {
 	return n.vertices - 1
 }
 
-// demand adds the edges from a node to the sink. One edge is free, and carries the node's share of
-// the replicas. Further replicas go over increasingly expensive edges, whose capacities are in
-// steps. Those edges cost slightly more if activeTooMany is true, which means that the node has
-// more than its share of the actives.
+// demand adds the edges from a node to the sink, which make the flow give the node its fair share
+// of the replicas. Replicas up to that share are free. Further ones take increasingly expensive
+// edges, with the capacities that [plan.steps] has returned. They cost slightly more still if the
+// node also has more than its share of the actives.
 func (n *replicaNet) demand(node int, activeTooMany bool, steps []int) {
 	n.f.connect(node, n.sink, n.share[node], 0)
 	preference := int64(0)
@@ -150,7 +156,8 @@ func (n *replicaNet) demand(node int, activeTooMany bool, steps []int) {
 	}
 }
 
-// offer connects a vbucket with every node that can have a replica of it.
+// offer adds a vbucket to the network, with an edge for each node that could hold one of its
+// replicas.
 func (n *replicaNet) offer(vb int) {
 	activeNode := n.active[vb]
 	here := n.vertex()
@@ -176,11 +183,12 @@ func (n *replicaNet) offer(vb int) {
 	}
 }
 
-// gateway returns the vertex through which a vbucket's replicas enter a server group, and creates
-// it on first use. The argument here is the vbucket's vertex, and home is the group of its active.
+// gateway returns the vertex through which a vbucket's replicas must pass to reach the nodes of one
+// server group. On first use, it creates that vertex and connects the vbucket's own vertex to it.
 //
-// The costs of entering keep the copies in different groups. The first replica enters for free, and
-// further ones are expensive. In the active's group, every replica is expensive.
+// The costs of those edges keep the vbucket's copies in different groups. The first replica passes
+// for free, and further ones are expensive. If the group is the home group, which has the active,
+// even the first is expensive.
 func (n *replicaNet) gateway(here int, gateways map[int]int, group, home int) int {
 	gateway, ok := gateways[group]
 	if ok {

@@ -5,34 +5,39 @@ import (
 	"slices"
 )
 
-// These are the costs of placing one copy, in the flow networks that place actives, or actives and
-// replicas together. They are far apart so that they act as priorities: no change to a placement
-// can make up for one cost by saving several smaller ones.
+// These are the costs in the flow networks that place actives, either alone or together with
+// replicas. Each is charged for placing one copy on one node. Each cost is far larger than the one
+// before, so they act as strict priorities: the flow never accepts a larger cost in order to save
+// several smaller ones.
 const (
-	// seatBusy is the cost of a choice of active that involves one more node in the vbucket's move
-	// than necessary.
+	// seatBusy breaks ties in favour of moves that involve fewer nodes. It is charged for promoting
+	// an existing replica, when the node that builds a new copy anyway could have become the active.
 	seatBusy = 1
-	// seatWhole is added to seatToBuild if the node has no old copy of the vbucket to start from.
+	// seatWhole is an extra cost for a copy that must be built from scratch, because the node has no
+	// outdated data of the vbucket. It comes on top of seatToBuild.
 	seatWhole = int64(1) << 10
-	// seatHandover is the cost of changing a vbucket's active. If server groups or Params.MaxSlaves
-	// restrict the placement, a higher cost is used instead: see [handoverInGroups].
+	// seatHandover is the normal cost of changing a vbucket's active. It doesn't apply if server
+	// groups or Params.MaxSlaves restrict where copies may go. Such a change then costs about half as
+	// much as building a copy: see [handoverInGroups].
 	seatHandover = int64(1) << 20
 	// Building a copy.
 	seatToBuild = int64(1) << 32
-	// seatTooMany is the cost of giving a node one copy more than its share, which is the number
-	// that it should have, rounded down.
+	// seatTooMany is the cost of overloading a node. It is charged for a copy beyond the node's fair
+	// share, rounded down.
 	seatTooMany = int64(1) << 44
-	// seatActiveTooMany is the cost of giving a node one active more than its rounded-down share.
-	// It is higher than seatTooMany, because balancing the actives matters more than balancing the
-	// replicas.
+	// seatActiveTooMany is like seatTooMany, but for an active beyond the node's fair share. It is
+	// higher, because balancing the actives matters more than balancing the replicas.
 	seatActiveTooMany = int64(1) << 50
-	// The cost of sharing a group with another copy although another group has none.
+	// seatSameGroup is the cost of putting a second copy of a vbucket in the same server group.
 	seatSameGroup = int64(1) << 56
 )
 
-// seats is a flow network from vbuckets to nodes. A node that already has a copy is connected
-// directly. For copies that must be built, all nodes of a group are equivalent, so they share one
-// vertex, the group's hub, and the actual nodes are assigned afterwards.
+// seats is a flow network that assigns the copies of vbuckets to nodes. Each unit of flow is one
+// copy, and travels from a vbucket to a node.
+//
+// A vbucket has a direct edge to each node that already has its data. All other nodes of a server
+// group would cost the same, so they can share a single edge, to a vertex called the group's hub.
+// The copies that flow through a hub are assigned to particular nodes afterwards.
 type seats struct {
 	*plan
 	f            *flow
@@ -43,20 +48,24 @@ type seats struct {
 	size []int
 }
 
-// row is the part of a [seats] network that receives one kind of copy, such as the actives or the
-// replicas. It has a vertex for each node, and a hub vertex for each server group.
+// row is a set of destination vertices in a [seats] network. A network that places actives and
+// replicas separately has one row for each. A row has one vertex for each node. It also has a hub
+// vertex for each server group, which passes copies on to any node of that group.
 type row struct {
-	// Node n has the vertex node+n, and the hub of server group g has the vertex hub+g.
+	// These are the first vertex numbers of two ranges. The vertex of node n is r.node+n. The hub
+	// vertex of server group g is r.hub+g.
 	node, hub int
-	// entry[n] is the edge from the hub of node n's server group to node n. Its flow is the number
-	// of copies that the node gets through the hub.
+	// entry[n] is the number of the edge that leads to node n from its server group's hub vertex. The
+	// flow on that edge says how many of the hub's copies the node gets.
 	entry []int
-	// offers has the edges that can carry a copy, by vbucket.
+	// offers[vb] lists the places where a copy of the vbucket could go, each with the edge whose flow
+	// shows whether it did.
 	offers [][]offer
 }
 
-// offer is an edge to a node or to a group's hub. For a hub, the field node holds -1 minus the
-// group's number.
+// offer is a possible destination for a copy of a vbucket, together with the edge that leads there.
+// The destination is normally a node number. A negative value, -1-g, means any node of server group
+// g.
 type offer struct{ arc, node int }
 
 func newSeats(p *plan, rows, edges int) *seats {
@@ -81,8 +90,8 @@ func (s *seats) row() *row {
 	return r
 }
 
-// demand connects the nodes with the sink: each gets its share of actives and of replicas, rounded
-// down or up.
+// demand adds the edges from the nodes to the sink. Their capacities and costs make the flow give
+// each node its fair share of the actives and of the replicas, rounded down or up.
 func (s *seats) demand(actives, replicas *row) {
 	for node := range s.nodes {
 		s.f.connect(actives.node+node, s.sink, s.activeShare[node], 0)
@@ -96,7 +105,9 @@ func (s *seats) demand(actives, replicas *row) {
 	}
 }
 
-// costOfCopy is the cost of a node having a copy of a vbucket.
+// costOfCopy returns the cost of giving node a copy of vb. That is free if the node has one in the
+// current map. Otherwise the copy must be built, which is cheaper if the node has outdated data to
+// start from.
 func (s *seats) costOfCopy(vb, node int) int64 {
 	switch {
 	case slices.Contains(s.held[vb], node):
@@ -107,12 +118,12 @@ func (s *seats) costOfCopy(vb, node int) int64 {
 	return seatToBuild + seatWhole
 }
 
-// offer adds the edges over which copies of vb can flow from the vertex from to the nodes of a
-// server group. The function cost gives the cost of each edge.
+// offer adds the edges that let copies of vb reach the nodes of one server group. The edges start
+// at the given vertex, and the callback returns the cost for each node.
 //
-// The argument most is how many copies of vb the group may get. If that is 1, the nodes that have
-// no data of vb share a single edge to the group's hub. If it is more, every node gets its own
-// edge, because the hub might pass two copies of vb to the same node.
+// If the group may get only one copy, the nodes without data of vb share a single edge, to the
+// group's hub vertex. If the group may get several, every node needs its own edge, because the hub
+// could pass two copies of vb to the same node.
 func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int64) {
 	if most > 1 {
 		for node, other := range s.group {
@@ -132,12 +143,12 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 	r.offers[vb] = append(r.offers[vb], offer{s.f.connect(from, r.hub+group, 1, cost(nobody)), -1 - group})
 }
 
-// chosenNodes reads the result of the flow, and returns the nodes in r that get a copy of each
-// vbucket.
+// chosenNodes reads the solution from one row of the network, after the flow has run. It returns
+// the nodes that get a copy of each vbucket.
 //
-// For copies that went through a group's hub, the flow only says how many each node gets.
-// chosenNodes deals those nodes out to the vbuckets, which it visits in the given order. As far as
-// possible, consecutive vbuckets get different nodes.
+// Some copies were sent to a server group's hub vertex rather than to a particular node. For those,
+// the flow only says how many each node gets. chosenNodes deals them out like cards, visiting the
+// vbuckets in the given order, so that consecutive vbuckets get different nodes where possible.
 func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	free := make([][]int, s.groups)
 	for group := range free {
@@ -160,9 +171,10 @@ func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	return members
 }
 
-// interleave returns a list of the nodes of a server group, in which each node appears once for
-// every copy that it has got through the group's hub. A node's entries are spread as evenly as
-// possible over the list.
+// interleave returns the order in which to deal out the copies that the flow has sent to a server
+// group as a whole. Each node of the group appears once for every such copy that it gets, and its
+// entries are spaced evenly. For example, if node A gets two copies and node B one, the result is
+// A, B, A.
 func (s *seats) interleave(r *row, group int) []int {
 	type place struct {
 		at   float64

@@ -2,11 +2,12 @@ package vbmap
 
 import "slices"
 
-// If the actives are placed first and the replicas afterwards, the actives are chosen without
-// knowing where the replicas will go. Such a plan can often be made cheaper by placing its copies a
-// second time, using what the first pass has decided. This file does that.
+// A plan that places the actives first has to choose them without knowing where the replicas will
+// go. The code in this file places the copies a second time, with the benefit of that knowledge,
+// which often saves moves.
 
-// settle makes the plan cheaper where it can.
+// settle makes a second pass over a finished plan, to reduce the number of new copies and changes
+// of actives.
 func (p *plan) settle() {
 	switch {
 	case p.replicas == 0:
@@ -19,10 +20,12 @@ func (p *plan) settle() {
 	}
 }
 
-// replan runs the steps of the plan a second time. The first pass has chosen the nodes to which
-// each node replicates. So this time, when an active is placed, it is known which existing copies
-// could stay as its replicas. If the result is no better, replan returns false and leaves the plan
-// unchanged.
+// replan builds the plan a second time, and keeps the new result if it is better. It reports
+// whether it was.
+//
+// The second pass can do better because the first has already chosen the nodes to which each node
+// replicates. So when it picks an active, it knows which existing copies could stay as that
+// active's replicas.
 func (p *plan) replan() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
 		return false
@@ -36,14 +39,17 @@ func (p *plan) replan() bool {
 	return true
 }
 
-// A vbucket's home group is the server group of its active. If the home groups are fixed in
-// advance, and replicas only go to other groups, no node can be chosen for both the active and a
-// replica of the same vbucket. A single flow can then place all copies at the lowest cost.
+// It is hard to place actives and replicas in one flow problem, because the flow could pick the
+// same node for both. That can't happen if each active's server group (the vbucket's "home group")
+// is fixed in advance, and the replicas only go to other groups. One flow can then place all copies
+// at the lowest cost.
 
-// settleApart places all copies again with a single flow, but keeps each active in the server group
-// where the plan has it now. The existing placement is among those that the flow can choose, so the
-// result is never worse. settleApart returns false if some replicas can't avoid the group of their
-// active.
+// settleApart tries to make the plan cheaper by placing all actives and replicas again, in one flow
+// problem. Each active stays in the server group that the plan has chosen for it, and its replicas
+// go to other groups. The result is never worse, because the existing placement is one of the
+// possible solutions.
+//
+// It returns false if some replicas would have to be in the same group as their active.
 func (p *plan) settleApart() bool {
 	if !p.roomApart() {
 		return false
@@ -55,10 +61,10 @@ func (p *plan) settleApart() bool {
 	return p.take(p.seatApart(homes))
 }
 
-// take stores in the plan the actives and replicas that [plan.seatApart] has returned. If a vbucket
-// doesn't have exactly one active, or a node doesn't have its share of the actives, it returns
-// false and changes nothing. That happens if the server groups that were chosen for the actives
-// allow no balanced map.
+// take adopts a placement from [plan.seatApart] as the plan, if it is valid. Every vbucket must
+// have exactly one active, and every node its fair share of the actives. That can be impossible
+// with the server groups that were chosen for the actives. take then returns false, and leaves the
+// plan unchanged.
 func (p *plan) take(active, replica [][]int) bool {
 	counts, chosen := make([]int, len(p.nodes)), make([]int, len(active))
 	for vb, nodes := range active {
@@ -88,19 +94,23 @@ func (p *plan) roomApart() bool {
 	return true
 }
 
-// openRounds is the number of rounds in which [plan.placeApart] lets the flow choose the server
-// groups of actives. In the first round, the flow chooses for all vbuckets. In the second, it
-// chooses for all except those whose first placement was invalid. After that, the group of every
-// active is fixed in advance, so that the search terminates.
+// openRounds limits how often [plan.placeApart] lets the flow solver choose the server groups for
+// the actives, which can give some vbuckets an invalid placement.
+//
+// In round 1, the solver chooses the group for every vbucket. In round 2, the groups of the invalid
+// vbuckets are fixed, and it chooses the rest. In the round after that, all groups are fixed, so
+// the search ends.
 const openRounds = 2
 
-// placeApart places all copies with a single flow, like [plan.settleApart], but lets the flow
-// choose the server group of each vbucket's active too. With that freedom, the flow may give a
-// vbucket two actives or none. placeApart then picks the group for that vbucket's active itself,
-// and runs the flow again.
+// placeApart places all actives and replicas by solving one flow problem, and keeps the replicas
+// out of their active's server group. Unlike [plan.settleApart], it leaves the solver free to
+// choose each active's group.
 //
-// It returns false if some replicas can't avoid the group of their active, or if the actives can't
-// be balanced.
+// The solver may then give a vbucket two actives, or none. In that case, placeApart fixes the group
+// for that vbucket's active, and solves the problem again.
+//
+// It returns false if some replicas would have to be in their active's group, or if the actives
+// can't be balanced.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
 		return false
@@ -133,12 +143,12 @@ func (p *plan) isApart(active, replica []int) bool {
 	return len(active) == 1 && !slices.ContainsFunc(replica, func(node int) bool { return p.group[node] == p.group[active[0]] })
 }
 
-// homes takes the result of [plan.seatApart], and returns the server group of each vbucket's
-// active.
+// homes checks a placement from [plan.seatApart]. Its first result is the server group for each
+// vbucket's active. Its second lists the vbuckets whose placement is invalid: they don't have
+// exactly one active, or they have a replica in the active's group.
 //
-// The result wrong lists the vbuckets whose placement is invalid, because they don't have exactly
-// one active, or have a replica in the active's group. For those vbuckets, homes chooses the groups
-// itself. It makes the cheapest choice that gives each group its share of the actives.
+// For a valid vbucket, the group is simply that of its active. For the invalid ones, homes picks
+// the cheapest groups that still give each group its fair share of the actives.
 func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	homes = make([]int, len(active))
 	left := slices.Clone(p.groupShare)
@@ -177,9 +187,10 @@ func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	return homes, wrong
 }
 
-// costOfHome returns the lowest cost, in copies to build and changes of the active, of having vb's
-// active in the server group home and its replicas in other groups. It ignores that other vbuckets
-// compete for the same nodes.
+// costOfHome estimates the cost of putting vb's active in the given server group, and its replicas
+// in other groups. It counts the copies that would have to be built, and the change of the active
+// if there is one. It is a lower bound, because it ignores that other vbuckets compete for the same
+// nodes.
 func (p *plan) costOfHome(vb, home int) int64 {
 	present, others := 0, 0
 	for _, held := range p.held[vb] {
@@ -196,11 +207,12 @@ func (p *plan) costOfHome(vb, home int) int64 {
 	return int64(cost)
 }
 
-// seatApart places all copies with a single flow that keeps the copies of a vbucket in different
-// server groups. It returns the nodes that it has chosen for each vbucket's active and replicas.
+// seatApart places all actives and replicas by solving one flow problem, which keeps the copies of
+// each vbucket in different server groups. It returns the nodes that it has chosen for each
+// vbucket.
 //
-// homes[vb] is the group in which the active must be, or the constant nobody if any group will do.
-// In the second case, the vbucket may get several actives or none.
+// homes[vb] is the group in which the vbucket's active must be. A value of -1 (the constant nobody)
+// allows any group, but the vbucket may then end up with several actives or none.
 func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 	vbuckets := p.params.VBuckets
 	perVBucket := 3 + 3*p.groups + 2*p.replicas + 2
@@ -221,16 +233,18 @@ func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 	s.f.run(s.source, s.sink)
 	order := p.randomOrder()
 	active = s.chosenNodes(actives, order)
-	// chosenNodes gives different nodes to consecutive vbuckets. So sort the vbuckets by active, to
-	// spread the new replicas of each node's actives over many nodes.
+	// Sort the vbuckets by their active node. The next call deals out new replicas to the nodes in
+	// turn, so each active node's replicas then end up spread over many nodes.
 	slices.SortStableFunc(order, func(a, b int) int { return slices.Compare(active[a], active[b]) })
 	return active, s.chosenNodes(replicas, order)
 }
 
-// most is the maximum number of replicas of a vbucket in one group.
+// most returns the largest number of replicas of one vbucket that may be placed in the given server
+// group.
 func (s *seats) most(group int) int { return min(s.size[group], max(1, s.replicas-(s.groups-2))) }
 
-// offerBoth adds edges for a vbucket whose active may be in any group.
+// offerBoth adds a vbucket to the network without fixing the server group of its active. Each of
+// its copies can flow to any group, as either an active or a replica.
 func (s *seats) offerBoth(actives, replicas *row, vb int) {
 	here := s.vertex(1)
 	s.f.connect(s.source, here, s.replicas+1, 0)
@@ -240,10 +254,13 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// The flow doesn't ensure that the vbucket gets exactly one active, so the cost of changing
-		// the active is split. The old active earns half of it by staying active, and any other
-		// node pays half of it for becoming active. Costs must not be negative, so another half is
-		// added to every copy, including the replicas.
+		// Changing the active should cost s.handover. But this network can give a vbucket several
+		// actives or none, so the charge is split in two. The old active gets half of it as a bonus if
+		// it stays active, and any other node pays half for becoming active.
+		//
+		// The solver can't handle negative costs, so half is also added to the cost of every copy. That
+		// makes the charge 0 for the old active, s.handover for any other active, and s.handover/2 for
+		// a replica.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
@@ -260,7 +277,8 @@ func (s *seats) offerActive(r *row, vb, home int) {
 	s.offer(r, vb, here, home, 1, func(node int) int64 { return s.costOfSeat(vb, node) })
 }
 
-// costOfSeat returns the cost of making node the active of vb, excluding the cost of the replicas.
+// costOfSeat returns the cost of making node the active of vb. Unlike [plan.costOfActive], it
+// doesn't include the replicas that would have to be built.
 func (s *seats) costOfSeat(vb, node int) int64 {
 	cost := s.costOfCopy(vb, node)
 	if node != s.was[vb] || node == nobody {
@@ -292,9 +310,11 @@ func (s *seats) offerReplicas(r *row, vb, home int) {
 	}
 }
 
-// gateway returns a vertex that lets only one copy of vb pass from the vertex from into a server
-// group. If no node of the group has data of vb, the only way in is a single edge to the group's
-// hub, which carries one copy anyway. gateway then adds no vertex, and returns the argument from.
+// gateway ensures that at most one copy of vb enters a server group. It adds a vertex behind an
+// edge of capacity 1, and returns it. The caller connects the group's nodes to that vertex.
+//
+// If no node of the group has data of vb, the caller will only add a single edge of capacity 1
+// anyway. No extra vertex is needed then, so gateway returns the vertex that it was given.
 func (s *seats) gateway(vb, from, group int) int {
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {

@@ -2,13 +2,16 @@ package vbmap
 
 import "math"
 
-// A node's share of copies depends on its weight and, for replicas, on the groups. The replicas of
-// a group's actives are all in other groups, so the nodes of a small group get more replicas than
-// those of a large group. The layout of the groups therefore limits how evenly the nodes can be
-// loaded.
+// This file computes each node's fair share of the actives and of the replicas. Both depend on the
+// node's weight.
+//
+// The share of replicas also depends on the server groups, because replicas go to other groups than
+// their active. For example, with two groups and one replica, the smaller group holds the replicas
+// of all actives in the larger group. So groups of unequal size make a perfectly even load
+// impossible.
 
-// setShares computes the actives and replicas that each node should have, rounded down, and the
-// actives of each group.
+// setShares computes the targets for a balanced map: how many actives and replicas each node should
+// have, rounded down, and how many actives each server group should have.
 func (p *plan) setShares() {
 	weights, sum := p.weights()
 	p.activeShare = make([]int, len(p.nodes))
@@ -38,7 +41,8 @@ func roundUp(x float64) int   { return int(math.Ceil(x - 1e-6)) }
 // groupSums has totals over the nodes of each group.
 type groupSums struct {
 	size []int
-	// weight is the sum of the weights, actives the sum of the shares of actives.
+	// weight[g] is the total weight of the nodes in group g. actives[g] is the number of actives that
+	// those nodes should have together, which may be a fraction.
 	weight, actives []float64
 }
 
@@ -55,15 +59,16 @@ func (p *plan) groupSums() groupSums {
 	return g
 }
 
-// fewReplicas is the number of replicas per node below which one replica more or less matters. If
-// every node gets at least this many, [plan.wholeActives] ignores how its rounding affects the
-// replicas.
+// fewReplicas is a threshold for [plan.wholeActives], whose rounding can leave a node with one
+// replica more or less. That is only worth correcting if some node has fewer replicas than this.
 const fewReplicas = 100
 
-// wholeActives returns the number of actives that each server group should have. A group's exact
-// share may be a fraction, which is preferably rounded towards the number of actives that the group
-// has now. But a group's actives determine how many replicas the other groups get. So the rounding
-// is adjusted if it would spread the replicas less evenly than the exact shares do.
+// wholeActives decides how many actives each server group gets, by rounding the groups' fair shares
+// to whole numbers.
+//
+// To save moves, it first rounds towards the number that each group has now. But a group's actives
+// determine how many replicas the other groups get. If the rounding leaves the replicas less even
+// than the exact shares would, it shifts actives between the groups to compensate.
 func (p *plan) wholeActives(g groupSums) []int {
 	whole, most := p.nearestActives(g)
 	least, many, _ := extremes(g.loads(p.replicas), nil, nil)
@@ -77,7 +82,8 @@ func (p *plan) wholeActives(g groupSums) []int {
 		if few >= fewReplicas || roundUp(many)-roundDown(few) <= limit {
 			break
 		}
-		// More actives in a group mean fewer replicas there, and more elsewhere.
+		// Move one active from the group with the fewest replicas per node to the group with the most.
+		// A group's replicas belong to the actives in other groups, so this narrows the gap.
 		_, _, at := extremes(loads,
 			func(group int) bool { return whole[group] > most[group]-g.size[group] },
 			func(group int) bool { return whole[group] < most[group] })
@@ -92,10 +98,11 @@ func (p *plan) wholeActives(g groupSums) []int {
 	return whole
 }
 
-// extremes finds the server groups with the lowest and the highest load. It returns the two loads,
-// and the numbers of the two groups in at, where -1 means that none was found. The functions
-// mayBeLeast and mayBeLargest say which groups may be picked for each result. A nil function allows
-// all groups.
+// extremes returns the lowest and the highest of the server groups' loads, and the numbers of those
+// two groups. A number is -1 if no group qualifies.
+//
+// The two callbacks are optional filters. The first says which groups may be picked as the lowest,
+// and the second which may be picked as the highest.
 func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (least, largest float64, at [2]int) {
 	least, at = math.Inf(1), [2]int{-1, -1}
 	for group, load := range loads {
@@ -109,10 +116,11 @@ func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (l
 	return least, largest, at
 }
 
-// nearestActives returns two numbers of actives for each server group. The result whole is as close
-// as possible to the number that the group has now, given that each of its nodes must get its
-// share, rounded down or up. The result most is the number that the group would have if all its
-// nodes' shares were rounded up.
+// nearestActives divides the actives among the server groups, staying as close to the current map
+// as balance allows. Balance means that every node gets its fair share, rounded down or up.
+//
+// The first result is the number of actives for each group. The second is each group's upper limit,
+// which it reaches if every one of its nodes gets one active more than its rounded-down share.
 func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	whole, most = make([]int, p.groups), make([]int, p.groups)
 	now, left := make([]int, len(p.nodes)), p.params.VBuckets
@@ -144,9 +152,9 @@ func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	return whole, most
 }
 
-// loads returns, for each server group, the number of replicas that a node of weight 1 in that
-// group should get. It assumes that the copies of a vbucket are in different groups wherever
-// possible, and that the replicas are otherwise spread as evenly as possible.
+// loads returns the fair number of replicas per node in each server group, for a node of weight 1.
+// It assumes that a vbucket's copies go to different groups wherever possible, and that the
+// replicas are spread as evenly as that allows.
 func (g groupSums) loads(replicas int) []float64 {
 	var loads []float64
 	if replicas < len(g.size) {
@@ -160,10 +168,12 @@ func (g groupSums) loads(replicas int) []float64 {
 	return loads
 }
 
-// apart returns the number of replicas that each server group should have, if there are enough
-// groups to put each copy of a vbucket in a different one. The replicas are divided by the groups'
-// weights. But a group can only take one replica of each vbucket whose active is elsewhere. If its
-// weight would give it more, the other groups share the excess.
+// apart returns how many replicas each server group should have in total. It handles the case that
+// there are enough groups to put every copy of a vbucket in a different one.
+//
+// The replicas are shared in proportion to the groups' weights, up to a cap. A group can hold at
+// most one replica of each vbucket, and none of the vbuckets that are active in it. Whatever
+// exceeds a group's cap goes to the other groups.
 func (g groupSums) apart(replicas int) []float64 {
 	total := 0.0
 	for _, actives := range g.actives {
@@ -197,18 +207,22 @@ func (g groupSums) apart(replicas int) []float64 {
 	}
 }
 
-// crowdedLoads returns the number of replicas that each server group should have, if a vbucket has
-// more copies than there are groups. That can only happen with two or three groups. Every group
-// then gets at least one copy of each vbucket. The remaining replicas go to the groups that don't
-// have the active, and only go to the active's group if those have too few nodes.
+// crowdedLoads returns how many replicas each server group should have in total. It handles the
+// case that a vbucket has more copies than there are groups, which is only possible with two or
+// three groups.
+//
+// Every group first gets one copy of each vbucket. The remaining replicas avoid the active's group,
+// unless the other groups have too few nodes for them.
 func (g groupSums) crowdedLoads(replicas int) []float64 {
 	loads := make([]float64, len(g.size))
 	nodes := 0
 	for _, size := range g.size {
 		nodes += size
 	}
-	// A choice describes the replicas that may go to either of two groups. extra is the number of
-	// these replicas, and first is how many of them go to groups[0].
+	// With three groups and three replicas, each vbucket has one spare replica, which can go to
+	// either of the two groups that don't have its active. A choice covers the spare replicas of one
+	// group's actives. Its extra field is their number, and its first field says how many of them go
+	// to groups[0].
 	type choice struct {
 		groups       [2]int
 		extra, first float64

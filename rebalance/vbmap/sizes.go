@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// Nodes with the same number of copies hold equal amounts of data only if all vbuckets are equally
-// large. Otherwise a fuller node swaps a large vbucket for a smaller one from an emptier node,
-// provided that this costs no extra copy or change of an active. The number of copies on each node
-// does not change.
+// If vbuckets differ in size, nodes with the same number of copies can hold different amounts of
+// data. The code in this file evens that out: a node with too much data trades a large vbucket for
+// a smaller one from a node with too little. So each node keeps its number of copies. A trade is
+// only made if it adds no new copy or change of an active to the rebalance.
 
 const (
 	// Copies are only swapped if a node deviates from its share of the data by more than
@@ -17,16 +17,17 @@ const (
 	sizeTolerance = 16
 	// maxSize prevents sums from overflowing.
 	maxSize = int64(1) << 44
-	// mostSizeWork limits the search for swaps that even out the nodes' amounts of data. Each node
-	// or copy that the search examines counts as one unit of work.
+	// mostSizeWork bounds the time spent on evening out the nodes' amounts of data. The search stops
+	// after it has looked at this many nodes and copies in total.
 	mostSizeWork = 1 << 20
 	// sizeTakers limits the partners for a swap: a node that has too much data only tries this many
 	// of the emptiest nodes.
 	sizeTakers = 8
 )
 
-// sizeExcess returns, for each node, the amount of data beyond its weighted share, and
-// the share itself.
+// sizeExcess returns two amounts of data for each node: how much more the plan gives the node than
+// it should have, and how much it should have according to its weight. The first is negative if the
+// node gets too little.
 func (p *plan) sizeExcess() (excess, share []int64) {
 	excess, share = make([]int64, len(p.nodes)), make([]int64, len(p.nodes))
 	total := int64(0)
@@ -47,9 +48,9 @@ func (p *plan) sizeExcess() (excess, share []int64) {
 	return excess, share
 }
 
-// unevenSizes measures how unevenly the plan spreads the data. It finds the node that is furthest
-// outside the tolerated range around its share of the data (see [sizeTolerance]), and returns how
-// far outside it is. The result is 0 if all nodes are within their ranges.
+// unevenSizes measures how unevenly the plan spreads the data. Each node may deviate a little from
+// its fair amount: see [sizeTolerance]. The result is the largest amount by which any node exceeds
+// that tolerance, or 0 if none does.
 func (p *plan) unevenSizes() int {
 	if p.params.Sizes == nil {
 		return 0
@@ -88,9 +89,11 @@ type sizeLeveller struct {
 	work int
 }
 
-// step makes one swap, between the fullest node and the emptiest node that can swap with it. It
-// returns false if no swap is possible. Every swap reduces the sum of squared deviations, so
-// levelling terminates.
+// step makes one swap of copies between a node with more data and a node with less. It tries the
+// fullest and the emptiest nodes first. It returns false if it finds no useful swap.
+//
+// Every swap makes the data strictly more even, measured by the sum of squared deviations. So a
+// loop that calls step terminates.
 func (l *sizeLeveller) step() bool {
 	l.work -= len(l.nodes)
 	order := make([]int, len(l.nodes))
@@ -115,9 +118,11 @@ func (l *sizeLeveller) step() bool {
 	return false
 }
 
-// exchange swaps a copy on the fuller node from for a copy on the emptier node to. Both copies are
-// actives, or both are replicas. Of the swaps that make the plan no more expensive, it picks the
-// one that best evens out the two nodes' amounts of data. It returns false if no swap helps.
+// exchange tries to shift data from the first node to the second, by trading a larger vbucket for a
+// smaller one. It trades an active for an active, or a replica for a replica.
+//
+// It only considers trades that don't make the rebalance more expensive, and picks the one that
+// leaves the two nodes most even. It returns false if no trade helps.
 func (l *sizeLeveller) exchange(from, to int) bool {
 	gap := l.excess[from] - l.excess[to]
 	best, bestLeft := [3]int{-1}, gap
@@ -130,8 +135,9 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				if slices.Contains(l.replica[vb], to) || l.active[vb] == to || l.costOf(vb, from, to, role)+cost > 0 {
 					continue
 				}
-				// A swap narrows the gap between the two nodes by twice the difference between the
-				// two sizes. So look for a vbucket that is smaller than vb by half of the gap.
+				// If vb is traded for a vbucket that is smaller by d, one node loses d and the other gains
+				// d, so the gap between them shrinks by 2*d. The ideal partner is therefore smaller than vb
+				// by half the gap.
 				at, _ := slices.BinarySearchFunc(theirs, l.params.Sizes[vb]-gap/2, func(other int, size int64) int {
 					return cmp.Compare(l.params.Sizes[other], size)
 				})
@@ -152,9 +158,11 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 	return true
 }
 
-// candidatesByCost returns the vbuckets whose copy in the given role could move from the argument
-// node to the node taker. The map's key is the extra cost of that change, as in
-// [sizeLeveller.costOf]. Each list is sorted by size, with the smallest vbucket first.
+// candidatesByCost lists the vbuckets that the first node could give to the second in a swap. It
+// considers either the first node's actives or its replicas, depending on the role.
+//
+// The vbuckets are grouped by how much the transfer would add to the cost of the rebalance: see
+// [sizeLeveller.costOf]. Each group is sorted by size, smallest first.
 func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	byCost := map[int][]int{}
 	for _, vb := range l.on[node][role] {
@@ -170,8 +178,9 @@ func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	return byCost
 }
 
-// costOf returns the extra cost of reassigning a copy of vb between the nodes from and to. It
-// counts copies to build and changes of actives; a copy to build outweighs any change of actives.
+// costOf returns how much more the rebalance would cost if a copy of vb that is planned for the
+// first node went to the second instead. The result is negative for a saving. Building a copy costs
+// much more than changing the active.
 func (l *sizeLeveller) costOf(vb, from, to, role int) int {
 	cost := l.toBuild(vb, to) - l.toBuild(vb, from)
 	if role == activeRole {

@@ -2,41 +2,47 @@ package vbmap
 
 import "slices"
 
-// Two maps that need the same copies and takeovers can take different times to reach, because a
-// node takes part in only a few moves at once, and the busiest node finishes last. A node takes
-// part in every move of a vbucket for which it was active, so it matters which vbuckets change. The
-// code in this file shifts a planned change from one vbucket to another if that relieves busy
-// nodes. The numbers of copies and takeovers stay the same.
+// A node can only take part in a few moves at once, so a rebalance lasts as long as its busiest
+// node needs. A vbucket's current active takes part in every move of that vbucket. So it matters
+// which vbuckets are moved, and not only how many.
+//
+// The code in this file spreads the work. For example, if the plan moves a replica from node A to
+// node B, it may pick another of A's replicas instead, whose active is on a less busy node. The
+// total numbers of new copies and takeovers stay the same.
 
 const (
 	// A move that builds a copy keeps its nodes busy much longer than one that does not.
 	busyBuilding  = 20
 	busySwitching = 1
-	// mostSpreadWork limits the search of [plan.spreadMoves], which stops once it has examined this
-	// many candidate vbuckets.
+	// mostSpreadWork bounds the time spent in [plan.spreadMoves]. Its search stops after it has
+	// looked at this many vbuckets in total.
 	mostSpreadWork = 1 << 21
 )
 
-// spreader tracks how much each node has to do.
+// spreader is the state of [plan.spreadMoves]. It estimates how long the planned moves will keep
+// each node busy.
 type spreader struct {
 	exchanges
-	// source is the node that is currently active for each vbucket, or the constant nobody if there
-	// is none. That node may be leaving the cluster. Such nodes have no number in the plan, so they
-	// get numbers after those of the plan's nodes.
+	// source[vb] is the number of the vbucket's current active node, or -1 (the constant nobody) if
+	// it has none. Nodes that are leaving have no number in the plan, but still have work to do. So
+	// the spreader gives them numbers of its own, from len(s.nodes) upwards.
 	source []int
 	busy   []int64
-	// on[node][role] lists the vbuckets for which the node has that role (active or replica) both
-	// in the current map and in the plan.
+	// on[node][role] lists the vbuckets whose active or replica (depending on role) is on the node
+	// now, and stays there under the plan.
 	on [][2][]int
-	// kind sorts the vbuckets into classes, by their current active and by whether their move
-	// builds a copy, only changes the active, or does nothing. A search only tries one vbucket of
-	// each class, and tried marks the classes that it has already tried.
+	// kind[vb] assigns each vbucket to a class of similar vbuckets, so that a search only needs to
+	// try one of each class. Vbuckets are in the same class if they have the same current active and
+	// the same type of move: building a copy, only changing the active, or no move at all.
+	//
+	// tried[k] is true if the current search has already tried class k.
 	kind  []int
 	tried []bool
 	work  int
 }
 
-// spreadMoves evens out the work of the nodes.
+// spreadMoves shortens the rebalance by spreading its moves more evenly over the nodes. It changes
+// which vbuckets move, but not how many copies each node ends up with.
 func (p *plan) spreadMoves() {
 	if p.params.Current == nil {
 		return
@@ -88,7 +94,8 @@ func newSpreader(p *plan) *spreader {
 	return s
 }
 
-// in returns the nodes that have a role for a vbucket.
+// in returns the nodes on which the plan puts vb's active or its replicas, depending on the role.
+// The slice aliases the plan, so writing to it changes the plan.
 func (s *spreader) in(vb, role int) []int {
 	if role == activeRole {
 		return s.active[vb : vb+1]
@@ -104,7 +111,8 @@ func (s *spreader) hadRole(vb, role, node int) bool {
 	return s.was[vb] != node && slices.Contains(s.held[vb], node)
 }
 
-// move returns the nodes that take part in the move of a vbucket, and how long it takes.
+// move estimates the work of moving vb as planned. The nodes that take part are returned in
+// nodes[:n]. The last result is a relative measure of how long the move keeps each of them busy.
 func (s *spreader) move(vb int) (nodes [5]int, n int, time int64) {
 	add := func(node int) {
 		nodes[n] = node
@@ -143,9 +151,9 @@ func (s *spreader) count(vb int, sign int64) {
 	}
 }
 
-// pass looks for a planned change in which one node takes over another node's role (active or
-// replica) for vb. It tries to make the same change to a different vbucket instead, so that the
-// work is spread more evenly. It reports whether it has done so.
+// pass checks whether the plan moves vb's active or one of its replicas (depending on role) from
+// one node to another. If so, it looks for a different vbucket to move between those nodes instead,
+// one that spreads the work more evenly. It reports whether it has changed the plan.
 func (s *spreader) pass(vb, role int) bool {
 	if s.work <= 0 {
 		return false
@@ -167,10 +175,12 @@ func (s *spreader) pass(vb, role int) bool {
 	return false
 }
 
-// exchange is called if the plan moves a copy of vb from the node from to the node to. It looks for
-// another vbucket whose copy could move between these nodes instead, so that vb's copy can stay. It
-// picks the vbucket that evens out the nodes' work best, and changes the plan. It returns false if
-// no vbucket improves the balance.
+// exchange looks for a better alternative to one planned move, which takes a copy of vb from one
+// node to another. The alternative leaves that copy where it is, and moves a different vbucket
+// between the same two nodes.
+//
+// It picks the vbucket that spreads the nodes' work most evenly, and updates the plan. It returns
+// false if no vbucket is an improvement.
 func (s *spreader) exchange(vb, place, role, from, to int) bool {
 	best, least := -1, int64(0)
 	build := s.toBuild(vb, to)
@@ -206,9 +216,11 @@ func (s *spreader) replace(vb, place, other, theirs, role, from, to int) {
 	s.count(other, 1)
 }
 
-// try evaluates moving the copy of the vbucket other instead of the copy of vb, and leaves the plan
-// unchanged. It returns the change in the sum of the squares of the nodes' work, which is negative
-// if the work would be spread more evenly.
+// try evaluates a possible change to the plan, without making it: vb's copy stays where it is, and
+// a second vbucket's copy moves between the two nodes instead.
+//
+// It returns how that would change the sum of the squares of the nodes' busy times. A negative
+// result means that the work would be spread more evenly.
 func (s *spreader) try(vb, place, other, theirs, role, from, to int) int64 {
 	var nodes [20]int
 	var before [20]int64

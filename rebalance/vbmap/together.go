@@ -2,22 +2,27 @@ package vbmap
 
 import "slices"
 
-// Placing the actives first can cost extra copies. A node may be made active for a vbucket that it
-// has to build, while it gives up a replica that it could have promoted instead.
+// Choosing the actives before the replicas can cause needless copying. For example, a node may have
+// to build a new copy to become active for one vbucket, while it drops a replica of another that it
+// could simply have promoted.
 //
-// This file uses the reverse order: it places the copies first, and then chooses the actives among
-// them. That builds as few copies as possible, but the result is not always balanced, and it
-// ignores Params.MaxSlaves. So if MaxSlaves lets every node replicate to all others, both orders
-// are tried.
+// The code in this file works the other way round. It first decides which nodes hold each vbucket,
+// and then picks one of them as the active. That builds as few copies as possible, but the result
+// isn't always balanced, so the usual order is tried as well. This method can't honour
+// Params.MaxSlaves, so it is only used if every node may replicate to all others.
 
 // mostTogether limits the size of the maps for which [plan.placeTogether] is tried. The size is the
 // number of vbuckets times the number of nodes.
 const mostTogether = 1 << 18
 
-// placeTogether first decides which nodes get a copy of each vbucket, and then chooses the active
-// among them. It returns false if the actives and replicas can't be balanced that way. It also
-// returns false without trying if there is no current map, if Params.MaxSlaves restricts the
-// placement, or if the map is too large.
+// placeTogether builds the plan by first deciding which nodes hold each vbucket, and then picking
+// one of them as the active. It returns false if that gives no balanced map.
+//
+// It doesn't try at all, and returns false, in these cases:
+//
+//   - There is no current map.
+//   - Params.MaxSlaves doesn't let every node replicate to all others.
+//   - The map is too large.
 func (p *plan) placeTogether() bool {
 	switch {
 	case p.params.Current == nil, p.params.replicaNodes() < len(p.nodes)-1, p.params.VBuckets*len(p.nodes) > mostTogether:
@@ -30,7 +35,9 @@ func (p *plan) placeTogether() bool {
 	return p.chooseAmong(p.placeCopies())
 }
 
-// reorient chooses new actives among the nodes that have copies.
+// reorient leaves each vbucket on the nodes that the plan has chosen, but decides again which of
+// them is the active, so that fewer actives change. It returns false if it finds no balanced
+// choice.
 func (p *plan) reorient() bool {
 	members := make([][]int, len(p.replica))
 	for vb, nodes := range p.replica {
@@ -74,13 +81,13 @@ func (p *plan) placeCopies() [][]int {
 	return s.chosenNodes(r, order)
 }
 
-// placeCopiesApart is like [plan.placeCopies], but puts each copy of a vbucket in a different
-// server group.
+// placeCopiesApart returns the nodes that should hold each vbucket, all in different server groups.
+// The caller then picks one of them as the active.
 //
-// The groups restrict which nodes can hand actives to each other, so it isn't enough to give each
-// node the right total of copies. The flow therefore counts each node's actives and replicas
-// separately. It may give a vbucket several actives or none, but that does no harm: only the nodes
-// are returned, and the caller chooses the active among them.
+// Without groups, [plan.placeCopies] only has to give each node the right total of copies. With
+// groups, the right totals may not allow a balanced choice of actives. So this function balances
+// actives and replicas separately, and then merges the two lists. It doesn't matter if a vbucket
+// got several actives or none along the way.
 func (p *plan) placeCopiesApart() [][]int {
 	open := make([]int, p.params.VBuckets)
 	for vb := range open {
@@ -145,10 +152,11 @@ func (p *plan) chooseActives(members [][]int) bool {
 	return true
 }
 
-// costAmong returns the cost of choosing node as the active of vb. The argument members lists the
-// nodes that get a copy of vb. Keeping the current active is free. If the active changes and a copy
-// has to be built, the node with the new copy is slightly cheaper, because it takes part in the
-// move anyway.
+// costAmong returns the cost of making node the active of vb, once the nodes that will hold vb have
+// been chosen.
+//
+// Keeping the current active is free, and all other choices cost nearly the same. Ties go to a node
+// that has to build a new copy of vb, because that node takes part in the move anyway.
 func (p *plan) costAmong(vb, node int, members []int) int64 {
 	if node == p.was[vb] {
 		return 0

@@ -14,7 +14,8 @@ var (
 	ErrLength = errors.New("wrong chain length")
 	// ErrTwice means that a node appears twice in a chain.
 	ErrTwice = errors.New("the same node appears twice in a chain")
-	// ErrGap means that an undefined member comes before a defined one.
+	// ErrGap means that a chain has an empty slot ([Undefined]) before a node. Empty slots must come
+	// last.
 	ErrGap = errors.New("the chain has an empty slot before an assigned node")
 	// ErrUnknownNode means that a member is not a known node.
 	ErrUnknownNode = errors.New("unknown node in a chain")
@@ -22,7 +23,8 @@ var (
 	//
 	// Deprecated: use ErrUnknownNode.
 	ErrStranger = ErrUnknownNode
-	// ErrUndefined means that a member is undefined although there are enough nodes.
+	// ErrUndefined means that a chain has an empty slot ([Undefined]), although there are enough
+	// nodes to fill it.
 	ErrUndefined = errors.New("the chain has an empty slot, although there are enough nodes to fill it")
 )
 
@@ -57,15 +59,16 @@ type Rules struct {
 	Copies int
 	// Nodes are the allowed members; nil accepts all.
 	Nodes []string
-	// Complete forbids undefined members, unless there are too few nodes to fill the chain. So a
-	// chain may only have an undefined member if it already contains as many nodes as the field
-	// Nodes lists.
+	// Complete forbids empty slots in chains. The exception is a chain that already contains every
+	// node in Nodes, so that none is left to fill the slot.
 	Complete bool
 }
 
-// Validate checks that no node appears twice in a chain, that undefined members come last, and that
-// the map meets the given rules. It returns nil, or an error that joins one *[ChainError] for each
-// invalid chain, describing that chain's first error. At most 16 chains are reported.
+// Validate checks that the map meets the given rules, that no node appears twice in a chain, and
+// that empty slots only come at the end of a chain.
+//
+// If chains are invalid, the error joins one *[ChainError] for each of them, up to 16. Each
+// describes the first problem in its chain.
 func Validate(m Map, rules Rules) error {
 	var errs []error
 	if rules.VBuckets != 0 && len(m) != rules.VBuckets {

@@ -8,11 +8,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Collections maps the number of each collection in a copy to the seqno at which the collection was
-// created or last flushed.
+// Collections lists the collections that exist in one copy of a vbucket. It maps each collection's
+// ID to the seqno at which that collection was created or last flushed.
 type Collections map[uint32]uint64
 
-// ParseCollections reads the statistics collections-details of a vbucket.
+// ParseCollections extracts a vbucket's collections from the engine's reply to the stats request
+// "collections-details".
 func ParseCollections(vb uint16, stats map[string]string) (Collections, error) {
 	prefix := fmt.Sprintf("vb_%d:", vb)
 	if stats[prefix+"manifest:uid"] == "" {

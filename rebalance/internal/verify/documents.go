@@ -12,11 +12,11 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// Rev is the document's revision. [Compare] ignores it, and it is only filled in for the sake
-	// of managers of earlier releases.
+	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, which is only
+	// filled in for managers that run earlier releases.
 	//
-	// Revisions can differ between healthy copies. When an engine prepares a durable delete, it
-	// raises the revision in the active's memory, and aborting the delete doesn't undo that.
+	// Rev can't be compared because it can differ between healthy copies: preparing a durable delete
+	// raises it in the active's memory, and it stays raised if the delete is aborted.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
 	// Value is a hash of the document's value, or the hash of an empty value if values are not
@@ -29,8 +29,9 @@ func (d Document) Exists() bool { return d.Seqno != 0 && !d.Deleted }
 
 // Difference describes a document that differs between the active and the replica of a vbucket.
 type Difference struct {
-	// Active and Replica are the two versions. One is zero if that copy lacks the document, or only
-	// has a version that the other copy has replaced.
+	// Active and Replica are the document as each of the two copies has it. A field is zero if its
+	// copy doesn't have the document. It is also zero if its copy only has an older version than the
+	// other copy.
 	Active, Replica Document
 }
 
@@ -49,11 +50,15 @@ type Documents struct {
 	End uint64
 }
 
-// Compare compares two copies, document by document. While clients write, some differences arise
-// only because the copies are read at different moments. So the caller compares the copies again,
-// and passes the previous result in the argument earlier, which is nil the first time. Compare then
-// only returns the differences that both comparisons have seen. These are real, provided that the
-// replica has caught up in between.
+// Compare returns the documents that differ between an active and its replica.
+//
+// One call isn't conclusive while clients are writing, because the two copies are read at different
+// moments. Use it in three steps:
+//
+//   - Call Compare with nil as the last argument.
+//   - Wait for the replica to catch up.
+//   - Call Compare again on new streams, with the first result as the last argument. It now returns
+//     only the differences that both calls have found, and those are real.
 //
 // A tombstone that only one copy has doesn't count as a difference. Each copy purges tombstones on
 // its own schedule, and a new copy may not know what was purged before it was built.

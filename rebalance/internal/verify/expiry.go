@@ -13,7 +13,8 @@ import (
 // current time on its own clock. It does so even when it receives old documents, while it builds a
 // new copy. So the same document can have different expiries in healthy copies.
 
-// Expiries are the facts that may explain why a document has different expiries.
+// Expiries holds the clock readings and maximum TTLs that [Compare] needs when a document expires
+// at different times in two copies. They show whether that difference is harmless.
 type Expiries struct {
 	Now time.Time
 	// Skew is the measured difference between the clocks of the nodes whose copies are compared.
@@ -21,28 +22,31 @@ type Expiries struct {
 	Limits maxttl.Limits
 }
 
-// clockResolution is the margin that is added to the measured skew of two engines' clocks, because
-// engines count in whole seconds. One second is for the rounding of the two expiries that are
-// compared. Two more are for the skew itself, which is computed from two rounded clock readings,
-// and so may be that much larger than measured.
+// clockResolution is a safety margin for comparing expiry times from two engines, whose clocks only
+// count whole seconds. It is added to the measured clock skew. It allows one second for rounding in
+// the expiry times, and two for rounding in the two clock readings from which the skew was
+// computed.
 const clockResolution = 3 * time.Second
 
-// maxStall is how many seconds an engine's clock may be behind when the engine applies a maximum
-// TTL. The document then expires that much too early. The clock can be behind because, after a
-// stall, an engine serves the requests that have been waiting before it advances its clock.
+// maxStall is how many seconds too early a document may expire because its engine had stalled.
+// After a stall, an engine serves the waiting requests before it updates its clock. So it counts
+// the maximum TTL of those documents from a time in the past.
 const maxStall = 60
 
-// slack is how many seconds two engines' clocks may be apart.
+// slack returns the tolerance, in seconds, for comparing times from two engines: their measured
+// clock skew plus a margin for rounding.
 func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Seconds()) }
 
 func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
 
-// explain reports whether d is a difference that can occur between healthy copies. The two versions
-// must differ only in their expiries, and one of the following must hold:
-//   - The expiries are no further apart than the nodes' clocks may be.
-//   - Both expiries are in the past.
-//   - The collection's maximum TTL can account for the earlier expiry. That is so if the document
-//     doesn't expire before that TTL has passed, counted from when it was written.
+// explain reports whether a difference is harmless, because healthy copies can have it too. That
+// requires the two versions to be equal except for their expiry times. In addition, one of these
+// must hold:
+//
+//   - The two times differ by no more than the possible skew between the nodes' clocks.
+//   - Both times are in the past.
+//   - The earlier time could have been set by the collection's maximum TTL, because it is no
+//     earlier than the time of the write plus that TTL.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
 		return false

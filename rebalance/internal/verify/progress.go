@@ -61,8 +61,10 @@ type Poll struct {
 	Failed  map[string]error
 }
 
-// Progress compares the replicas of a bucket with their actives by history and seqno, over several
-// polls. Each replica has to reach the seqno that its active had at the first poll.
+// Progress checks whether a bucket's replicas keep up with their actives. The caller polls the
+// nodes repeatedly, and passes each result to [Progress.Add]. A replica passes the check once it is
+// on the same branch of history as its active, and has reached the seqno that the active had at the
+// first poll.
 type Progress struct {
 	// stallTimeout is how long a replica may be behind without making progress.
 	stallTimeout time.Duration
@@ -77,9 +79,9 @@ type replica struct {
 	begun      bool
 	goal, high uint64
 	since      time.Time
-	// ahead is the replica's seqno from a poll in which it was ahead of its active, or 0. The cause
-	// may simply be that the active was queried first. So the replica only counts as having another
-	// history if the active hasn't reached that seqno by the next poll.
+	// ahead is set to the replica's seqno when a poll shows the replica ahead of its active, and is 0
+	// otherwise. One such poll proves nothing, because the active may just have been queried first.
+	// If the active is still below this seqno at the next poll, the replica has diverged.
 	ahead uint64
 }
 

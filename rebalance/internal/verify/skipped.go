@@ -33,17 +33,16 @@ func (d Documents) Keys() Documents {
 	}}
 }
 
-// MatchKeys compares two streams of the same copy: one of its documents, and one of only its keys.
-// The engine reads no values for the second stream, so a damaged value can't make it leave a key
-// out.
+// MatchKeys finds the documents that an engine has silently left out of a stream. It compares two
+// streams of the same copy: a normal one, and one that has only keys. The second is complete even
+// if values are damaged, because the engine reads no values for it.
 //
-// MatchKeys calls the function each for every entry in the stream of keys. It passes isSkipped as
-// true if the stream of documents lacks that entry's seqno. Seqnos above the argument end never
-// count as skipped.
+// The callback is called for every entry of the keys-only stream. Its isSkipped argument is true if
+// the normal stream lacks that entry. Entries beyond the end seqno are never reported as skipped.
 //
-// If a client replaces a document between the starts of the two streams, the later stream may lack
-// the old version. MatchKeys starts the stream of documents first, so that such a version rarely
-// looks skipped.
+// A client may overwrite a document between the starts of the two streams, so that only the stream
+// that started first has the old version. MatchKeys starts the normal stream first, so that such a
+// version is rarely mistaken for a skipped one.
 func MatchKeys(docs, keys iter.Seq2[Document, error], end uint64, each func(key Document, isSkipped bool)) error {
 	next, stop := iter.Pull2(docs)
 	defer stop()

@@ -48,7 +48,9 @@ func documentIn(f mcbp.Frame) (d Document, found bool, err error) {
 	return d, false, nil
 }
 
-// PurgeSeqno extracts the highest seqno of a purged deletion from the statistics vbucket-seqno.
+// PurgeSeqno parses one key and value from the engine's reply to the stats request "vbucket-seqno".
+// If the key is the vbucket's purge_seqno, it returns the value: the highest seqno of any tombstone
+// that has been purged.
 func PurgeSeqno(vb uint16, key, value string) (seqno uint64, found bool) {
 	if key != fmt.Sprintf("vb_%d:purge_seqno", vb) {
 		return 0, false

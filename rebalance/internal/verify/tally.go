@@ -8,13 +8,15 @@ import (
 	"strings"
 )
 
-// A comparison must remember each difference until it ends, because a later version of the document
-// may resolve it. To bound memory, it keeps a few bytes for each, and details only for a sample.
+// A difference between two copies may disappear when a later version of the document arrives in the
+// stream. So a comparison has to remember all differences until it has read both streams to the
+// end. To save memory, it keeps only a few bytes for each difference, and full details for a small
+// sample.
 
 const (
-	// maxOpen limits how many differences a comparison remembers. That includes documents whose
-	// counterpart in the other copy has yet to be read. The limit applies to each [kind] of
-	// difference separately, so that many differences of one kind can't hide those of another.
+	// maxOpen is the most unresolved differences that a comparison keeps in memory. A document that
+	// has only appeared in one of the two streams so far counts as one. Each [kind] of difference has
+	// its own allowance, so that a flood of one kind can't crowd out the others.
 	maxOpen = 200_000
 	// maxSample limits [Result].Sample.
 	maxSample = 1000
@@ -32,30 +34,34 @@ type Result struct {
 	// Truncated means that there were too many differences to remember. More documents may then
 	// differ than Differing says, even if Differing is 0.
 	Truncated bool
-	// Sample has the details of some of the differences, sorted by seqno. It may be empty even if
-	// Differing isn't 0: if clients write a lot, it can fill up with differences that are resolved
-	// later in the comparison.
+	// Sample describes some of the differences in full, sorted by seqno. It can be empty even if
+	// Differing isn't 0. The sample has a limited size, and under heavy writes it may fill up with
+	// temporary differences, which are removed again before the comparison ends.
 	Sample []Difference
 
-	// ActiveExpiresFirst means that some document expires earlier in the active than in the
-	// replica, and ReplicaExpiresFirst means the opposite. OtherFields means that some document
-	// differs in more than its expiry.
+	// ActiveExpiresFirst and the two fields beside it say which kinds of difference were found:
 	//
-	// If Truncated is true, these three fields also cover the differences that there was no room to
-	// remember, although no second comparison has confirmed those.
+	//   - ActiveExpiresFirst: a document expires earlier in the active than in the replica.
+	//   - ReplicaExpiresFirst: a document expires earlier in the replica than in the active.
+	//   - OtherFields: a document differs in something other than its expiry.
+	//
+	// If Truncated is true, a field may be set by a difference that didn't fit into memory, and that
+	// a second comparison therefore couldn't confirm.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
-	// ActiveExpiry is about the documents that expire earlier in the active than in the replica. It
-	// is the Unix time at which the first of them expires in the active, or 0 if there are no such
-	// documents. ReplicaExpiry is the same with the two copies exchanged.
+	// ActiveExpiry is the first Unix time at which the active will expire a document too early,
+	// compared with the replica. ReplicaExpiry is the first time at which the replica will do so,
+	// compared with the active. Each is 0 if there is no such document.
 	ActiveExpiry, ReplicaExpiry int64
 
-	// The field open has the unresolved differences, by the hash of the document's key. The field
-	// overflow sums up the differences that didn't fit into that map.
+	// These fields let the next comparison confirm this one's differences. The open map holds each
+	// difference under the hash of its document's key. The overflow array summarises the differences
+	// for which the map had no room.
 	open     map[uint64]mark
 	overflow [kinds]summary
 }
 
-// summary describes any number of differences of one kind.
+// summary condenses a set of differences of the same [kind] into two facts: whether there are any,
+// and the earliest expiry time among them.
 type summary struct {
 	exists      bool
 	firstExpiry uint32
@@ -81,8 +87,8 @@ type mark struct {
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
-	// lacking says which copy, the active or the replica, lacks the version of the document that
-	// has the seqno in this mark. It is 0 if both copies have a version with that seqno.
+	// lacking is set if only one of the two copies has the document at this seqno. It names the other
+	// copy. It is 0 if both copies have that seqno.
 	lacking side
 }
 
@@ -130,9 +136,11 @@ func newTally(earlier *Result) *tally {
 	return t
 }
 
-// take removes the difference that is recorded for a key, and returns it. It is called when a
-// stream yields that key again, which supersedes the recorded difference. The results are zero if
-// nothing is recorded. The Difference is also zero if it wasn't part of the sample.
+// take forgets the difference that was recorded for a key, and returns it. It is called whenever
+// the key appears in a stream, because the new version makes the old record obsolete.
+//
+// Both results are zero if nothing was recorded. The second is also zero if the difference wasn't
+// one of the sample that is kept in full.
 func (t *tally) take(key string) (mark, Difference) {
 	hash := maphash.String(keySeed, key)
 	m, isOpen := t.open[hash]
@@ -161,13 +169,15 @@ func (t *tally) add(m mark, d Difference) {
 	}
 }
 
-// isSuspect reports whether the difference m has to be remembered. The argument hash identifies the
-// document's key. The first comparison remembers all differences. A later comparison only remembers
-// those that the previous one has seen too.
+// isSuspect reports whether a difference may be real, and so is worth recording. The document is
+// identified by the hash of its key.
 //
-// It also remembers a difference at a lower seqno than the one that the previous comparison saw for
-// this key. The version with the higher seqno may still follow in the stream, or it may have been a
-// tombstone that has been purged since.
+// In the first comparison, any difference may be real. In a later comparison, the previous one must
+// have found a difference for the same key, and one of these must hold:
+//
+//   - It found the same difference, at the same seqno.
+//   - It found a difference at a higher seqno. That version may still follow in the stream, or it
+//     may have been a tombstone that has since been purged.
 func (t *tally) isSuspect(hash uint64, m mark) bool {
 	if t.earlier == nil {
 		return true

@@ -14,22 +14,25 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Command is a change or a read.
+// Command is a request to a worker, the process that controls one bucket on one node. A command
+// either modifies the node (see [Change]) or only reads from it.
 type Command interface {
 	// String describes the command, for messages such as "waited for n3: …".
 	String() string
 }
 
-// Change is a [Command] that modifies state. A worker only executes changes of the epoch that the
-// worker is prepared for. It executes changes to the same vbucket in the order of their arrival.
+// Change is a [Command] that modifies a node. It carries an epoch, a number that identifies the
+// rebalance or other operation that sends it. The worker only executes the change if it has
+// accepted that epoch in its latest [Prepare] command. Changes to the same vbucket run in the order
+// in which they arrive.
 type Change interface {
 	Command
 	UnderEpoch() uint64
 }
 
-// Ahead pairs a command with the next command for the same vbucket. A remote agent may start the
-// second command as soon as the first has succeeded, which saves a round trip. The caller still has
-// to send the second command to get its answer.
+// Ahead wraps a command, and tells the worker which command will follow it for the same vbucket.
+// This saves a round trip, because a remote agent may start Next as soon as the wrapped command has
+// succeeded. The caller must still send Next as usual, to get its result.
 type Ahead struct {
 	Command
 	Next Command
@@ -37,16 +40,19 @@ type Ahead struct {
 
 // Token is the fencing token of a [Change].
 type Token struct {
-	// Epoch identifies the operation that sends the change. Each rebalance and each janitor run
-	// gets a new, higher epoch from the store, so that a worker can refuse the changes of an older
-	// operation.
+	// Epoch is a number that identifies the operation that sends the change, such as a rebalance or a
+	// janitor run. Each operation gets a higher epoch from the store than all before it. That lets a
+	// worker refuse late changes from an older operation.
 	Epoch uint64 `json:"epoch"`
-	// Owner names who is responsible for the streams that the command opens. Until that owner sends
-	// [Release], only the owner may reopen such a stream. If Owner is empty, the node's replication
-	// manager is responsible, and reopens the streams by itself after a crash.
+	// Owner names the operation that takes charge of the streams that this command opens, such as a
+	// rebalance. If one of these streams breaks, only that operation may reopen it, until the
+	// operation sends [Release]. If Owner is empty, the node's replication manager reopens the
+	// streams automatically after a crash.
 	Owner string `json:"owner"`
-	// Load, if set, identifies the incarnation of the bucket that the command relies on, as in
-	// [Copies].Load. On any other incarnation, the worker refuses to set states or admit clients.
+	// Load guards against the engine having reloaded the bucket since the sender last looked at it,
+	// for example after a restart. It is the ID that the sender saw in [Copies].Load. If the bucket
+	// now has a different ID, the worker refuses to set vbucket states or enable client traffic. An
+	// empty Load turns the check off.
 	Load string `json:"load,omitempty"`
 }
 
@@ -87,8 +93,11 @@ type DeleteCopy struct {
 	VB uint16 `json:"vb"`
 }
 
-// ApplyStates does three things in this order: it closes all streams but those in Retain, sets
-// states, and deletes copies.
+// ApplyStates changes many vbuckets on a node at once. It takes three steps, in this order:
+//
+//   - It closes all streams into the node, except those listed in Retain.
+//   - It sets the vbucket states listed in States.
+//   - It deletes the copies listed in Delete.
 type ApplyStates struct {
 	Token
 	Retain map[uint16]string `json:"retain"`
@@ -107,27 +116,28 @@ type CopyState struct {
 type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
-	// Resume forbids rollbacks: a stream that would roll its copy back fails with a
-	// *dcp.RollbackRefused. The manager then compares the copies, and may send the command again
-	// with Resume set to false.
+	// Resume opens the streams only if they can continue from where their copies are. A stream that
+	// would need a rollback fails with a *dcp.RollbackRefused. The manager then compares the copies.
+	// If it decides to allow the rollback, it sends the command again with Resume set to false.
 	//
-	// That allows the rollback, but only on the connection on which it was refused. If that
-	// connection has been lost since, the producer may have lost more data, so the manager's
-	// comparison may be out of date.
+	// The rollback is only allowed if the connection to the producer is still the one on which it was
+	// refused. After a reconnect, the producer may have lost more data than the manager's comparison
+	// showed.
 	Resume bool `json:"resume,omitempty"`
-	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then
-	// are opened in the background, and don't count as a failure. Agents of earlier releases ignore
-	// it.
+	// Patience limits how long the command waits for its streams to come up, if Resume is set. After
+	// that time, the worker goes on opening the remaining streams in the background, and doesn't
+	// report them as failed. The field is ignored if it is 0, and by agents of earlier releases.
 	Patience time.Duration `json:"patience,omitempty"`
-	// ConnectTimeout, unless 0, is how long to wait for the connection to a producer if Resume is
-	// set. If a stream has no connection by then, the command reports a *dcp.NotConnectedError for
-	// it, but the worker keeps trying to open it in the background. Agents of earlier releases
-	// ignore this field.
+	// ConnectTimeout limits how long the command waits for a connection to a producer, if Resume is
+	// set. After that time, it reports a *dcp.NotConnectedError for each stream that has no
+	// connection. The worker keeps trying to open those streams in the background. The field is
+	// ignored if it is 0, and by agents of earlier releases.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
-// EndStreams ends all streams from the given producers, even hung ones, and does not restore the
-// streams. Once it has succeeded, no more data arrives from these producers.
+// EndStreams cuts a node off from the given producers. It ends all streams from them, even streams
+// that hang, and the streams are not reopened automatically. Once the command has succeeded, the
+// node receives no more data from these producers.
 type EndStreams struct {
 	Token
 	Producers []string `json:"producers"`
@@ -138,8 +148,9 @@ type EndStreams struct {
 // touches.
 type EnableTraffic struct{ Token }
 
-// Release says that the token's Owner has finished with its streams. From then on, the node's
-// replication manager is responsible for them again, and reopens them after a crash.
+// Release hands streams back to the node's replication manager, which reopens them automatically
+// after a crash. An operation such as a rebalance sends it when it has finished. It applies to the
+// streams that were opened with the same [Token].Owner.
 type Release struct{ Token }
 
 func (c SetState) String() string {
@@ -186,22 +197,27 @@ type Prepare struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// EndReplications ends the replications into a node that no longer has any copies. Unlike a
-// [Change], it has no epoch: such a node gets no further [Prepare], so its worker would refuse the
-// current epoch.
+// EndReplications closes the replications into a node that no longer has any copies.
+//
+// It modifies the node, but unlike a [Change] it carries no epoch as a fencing token. The manager
+// no longer announces new epochs to such a node with [Prepare], so the node's worker would refuse
+// the current one.
 type EndReplications struct{}
 
-// Expel makes the node's own engine close its streams to the consumers whose agents can't be
-// reached. Otherwise a takeover by such a consumer could still change the state of a copy on this
-// node. Closing ordinary replications does no harm, because they reconnect by themselves. Expel
-// needs no epoch, and is answered with [Expelled] once no takeover by these consumers can change
-// anything on this node.
+// Expel stops takeovers that the manager has lost control of, because it can't reach the consumers'
+// agents. Such a takeover could still change the state of a copy on its producer. So Expel is sent
+// to the producer, whose engine then closes all its streams to those consumers. That includes
+// ordinary replications, which simply reconnect.
+//
+// The command needs no epoch. The reply, [Expelled], comes once no takeover by those consumers can
+// change anything on the node.
 type Expel struct {
 	Consumers []string `json:"consumers"`
 }
 
-// Expelled lists the vbuckets whose copies a takeover has set to dead. For each of them, one of the
-// consumers has become active instead, or will when the takeover's last message reaches it.
+// Expelled is the reply to [Expel]. Dead lists the vbuckets whose takeover had already set this
+// node's copy to the dead state. For each of them, the consumer is now active, or will be as soon
+// as it receives the takeover's last message.
 type Expelled struct {
 	Dead []uint16 `json:"dead,omitempty"`
 }
@@ -212,7 +228,8 @@ func (c Expel) String() string {
 	return "the end of the takeovers by " + strings.Join(c.Consumers, ", ")
 }
 
-// These commands only read. A worker answers them at any time, whichever epoch it is prepared for.
+// These commands don't modify the node. So they carry no epoch as a fencing token, and a worker
+// answers them at any time.
 type (
 	// ReadSeqno is answered with [Seqnos].
 	ReadSeqno struct {
@@ -262,13 +279,16 @@ func (Query) String() string            { return "its vbucket states" }
 type Seqnos struct {
 	High      uint64 `json:"high"`
 	Persisted uint64 `json:"persisted"`
-	// Durable is zero if an agent before 1.1 has answered.
+	// Durable says how far the copy has got with durable writes. It is zero if the reply comes from
+	// an agent older than release 1.1.
 	Durable DurablePosition `json:"durable,omitzero"`
 }
 
-// DurablePosition is a copy's UUID, and the seqnos of its last prepared and last completed durable
-// writes. If two readings of an active are equal, the active has neither acknowledged a durable
-// write nor lost its history in between.
+// DurablePosition says how far a copy has got with durable writes. It has the copy's UUID, and the
+// seqnos of the last durable write that was prepared and of the last that was completed.
+//
+// If an active reports the same position twice, it has acknowledged no durable write in between,
+// and hasn't lost its history.
 type DurablePosition struct {
 	UUID      uint64 `json:"uuid"`
 	Prepared  uint64 `json:"prepared"`
@@ -333,18 +353,18 @@ type Copies struct {
 	// to its producer.
 	Streams map[uint16]string `json:"streams"`
 	Wanted  map[uint16]string `json:"wanted"`
-	// Heard is, for each other node, the time since it last sent anything over a replication into
-	// this node. It is in whole minutes, so that answers stay the same unless something has
-	// changed.
+	// Heard maps each producer to the time since this node last received anything from it over a
+	// replication. The times are rounded to whole minutes, so that an unchanged node gives identical
+	// replies to successive queries.
 	Heard map[string]time.Duration `json:"heard,omitempty"`
-	// Silent is like Heard, but in whole seconds. It only lists nodes that have sent nothing for
-	// longer than a healthy replication would.
+	// Silent lists the producers that have sent this node nothing for longer than is normal for a
+	// healthy replication. It maps each to the length of that silence, in whole seconds.
 	Silent map[string]time.Duration `json:"silent,omitempty"`
-	// Admits means that clients are admitted.
+	// Admits means that client traffic is enabled for the bucket on this node: see [EnableTraffic].
 	Admits bool `json:"admits"`
-	// Load identifies the bucket's incarnation: it is the ID that the engine was given when it
-	// loaded the bucket. It is empty if the agent runs release 0.6, or if the bucket was loaded
-	// under that release.
+	// Load is an ID that the engine is given each time it loads the bucket. So a different ID shows
+	// that the bucket was reloaded, for example after a restart. It is empty if the agent runs
+	// release 0.6, or if the bucket was loaded under that release.
 	Load string `json:"load,omitempty"`
 	// Loaded holds the seqno that each active copy had in its file when the bucket was loaded, if
 	// the engine reports that. Loaded is only set while clients haven't been admitted yet.
@@ -353,8 +373,9 @@ type Copies struct {
 	Addr string `json:"-"`
 }
 
-// Repeats reports whether c is known to equal earlier, without comparing the individual copies. It
-// returns false for equal answers that don't share their maps.
+// Repeats is a quick check for whether c is the same as an earlier reply. It doesn't compare the
+// vbuckets one by one, but checks whether the two replies point to the same Go maps. So it can
+// return false for replies that have equal contents.
 func (c Copies) Repeats(earlier Copies) bool {
 	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
 		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) &&
@@ -386,13 +407,13 @@ type Copy struct {
 	Lag time.Duration `json:"lag,omitempty"`
 }
 
-// LastDurable returns the seqno up to which the copy may have durable writes. This is normally
-// HighPrepared.
+// LastDurable returns an upper bound for the seqnos of the durable writes in the copy. This is
+// normally the high prepared seqno.
 //
-// But HighPrepared lags while a copy is waiting for its disk, as a replica does after a backfill.
-// Such a copy can be recognised because it has received the commit or abort of a durable write
-// beyond HighPrepared, and hasn't persisted everything. Any of its changes may be durable then, so
-// the result is at least Complete.
+// But the high prepared seqno lags behind while a copy waits for its disk, as a replica does after
+// a backfill. The signs are that the copy has unpersisted changes, and has seen a later durable
+// write commit or abort. Any of its changes could then be a durable write. So the bound is raised
+// to c.Complete, the seqno up to which the copy has everything.
 func (c Copy) LastDurable() uint64 {
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)

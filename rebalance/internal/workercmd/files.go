@@ -7,9 +7,9 @@ import "github.com/shearpin/shearpin/dcp/kv"
 type ReleaseFiles struct {
 	Token
 	VB uint16 `json:"vb"`
-	// If MaxBytes isn't 0, the command also checks whether another node could download the
-	// vbucket's data file from this node. It fails if that file is larger than MaxBytes, or is
-	// unfit to be copied for another reason.
+	// MaxBytes, if it isn't 0, adds a check that the vbucket can be moved off this node by copying
+	// its data file. The command then fails if the file is larger than MaxBytes, or can't be copied
+	// for another reason.
 	MaxBytes uint64 `json:"max_bytes,omitempty"`
 }
 
@@ -27,7 +27,8 @@ type ReadDownload struct {
 	VB uint16 `json:"vb"`
 }
 
-// LoadFiles creates a replica from a complete download.
+// LoadFiles creates a replica from the vbucket files that [DownloadFiles] has fetched. The download
+// must have finished.
 type LoadFiles struct {
 	Token
 	VB uint16 `json:"vb"`
@@ -40,9 +41,10 @@ type Download struct {
 	// download has failed.
 	Bytes  uint64 `json:"bytes,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Received is the number of bytes that the node has received for all of the bucket's downloads
-	// together. Engines give no sign of progress for a single download. Received is only set if the
-	// worker has stopped waiting and answers that the download is still running or queued.
+	// Received lets the caller see whether the node's downloads are making progress. It is the total
+	// number of bytes received for all vbuckets of the bucket, because engines report no progress for
+	// a single download. It is only set in replies that say that the download is still running or
+	// queued.
 	Received uint64 `json:"received,omitempty"`
 }
 

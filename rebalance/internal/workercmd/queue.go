@@ -10,14 +10,15 @@ type Queue struct {
 	running map[int]reach
 }
 
-// Queued is a change with an ID from the caller.
+// Queued is an entry in a [Queue]: a change, and the ID that the caller gave it in [Queue.Add].
 type Queued struct {
 	ID     int
 	Change Change
 	reach  reach
 }
 
-// reach is the scope of a change: a vbucket, or [anyVBucket].
+// reach says which vbuckets a change may affect. It is the number of a single vbucket, or
+// [anyVBucket].
 type reach int
 
 const anyVBucket reach = -1
@@ -53,7 +54,7 @@ func (q *Queue) Next() (free []Queued) {
 	return free
 }
 
-// runs reports whether a running change overlaps with r.
+// runs reports whether any running change may affect one of the vbuckets that r covers.
 func (q *Queue) runs(r reach) bool {
 	for _, running := range q.running {
 		if running.overlaps(r) {
@@ -63,7 +64,8 @@ func (q *Queue) runs(r reach) bool {
 	return false
 }
 
-// Ended removes a change that has run.
+// Ended tells the queue that the change with the given ID has finished, so that it no longer holds
+// up later changes.
 func (q *Queue) Ended(id int) { delete(q.running, id) }
 
 // Running returns the number of running changes.

@@ -9,37 +9,42 @@ type Save struct {
 	UUID     string `json:"uuid"`
 	VBuckets int    `json:"vbuckets"`
 	Tails    []Tail `json:"tails,omitempty"`
-	// Prune lists active copies that have documents which the engine can't read from disk. The
-	// command deletes those documents. Agents before 1.0 ignore this field.
+	// Prune asks the command to delete damaged documents too. It lists active copies, from which the
+	// command deletes every document that the engine can't read from disk. Agents before release 1.0
+	// ignore this field.
 	Prune []Tail `json:"prune,omitempty"`
 }
 
-// Tail is the part of a copy that its active lacks: the changes after the seqno From, up to To.
+// Tail identifies the changes that a diverged copy has, but its active doesn't. They are the
+// changes with seqnos above From, up to and including To.
 type Tail struct {
 	VB uint16 `json:"vb"`
 	// UUID is the newest entry of the copy's failover log.
 	UUID uint64 `json:"uuid"`
 	From uint64 `json:"from"`
 	To   uint64 `json:"to"`
-	// Open means that the seqno To may be in the middle of a DCP snapshot. If a stream is requested
-	// up to such a seqno, the engine might never end the stream.
+	// Open warns that the tail may end in the middle of a DCP snapshot. Don't request a stream that
+	// stops exactly at the tail's last seqno in that case, because the engine might never end it.
 	Open bool `json:"open,omitempty"`
-	// Whole means that the tail is an entire copy, which an operator has decided to discard.
-	// Unreadable parts are then skipped. Release 1.0 added this field.
+	// Whole means that the entire copy is to be saved, because an operator has decided to discard it.
+	// Any parts that can't be read are then skipped. Release 1.0 added this field.
 	Whole bool `json:"whole,omitempty"`
 }
 
-// Saved is the answer to [Save]. Folder is where the files were written. It is empty if the tails
-// contained no document, so that nothing had to be saved.
+// Saved is the reply to [Save]. Its Folder field says where the files were written. Folder is empty
+// if the diverged changes included no documents, so that there was nothing to save.
 type Saved struct {
 	// Nowhere means that no folder is configured.
 	Nowhere bool   `json:"nowhere,omitempty"`
 	Machine string `json:"machine,omitempty"`
 	Folder  string `json:"folder,omitempty"`
 	Changes int    `json:"changes,omitempty"`
-	// Partial means that some parts of the copies couldn't be read, and so weren't saved. Pruned
-	// counts the unreadable documents that were deleted from the copies in [Save].Prune. It is nil
-	// if the agent has ignored that request. Release 1.0 added Partial and Pruned.
+	// Partial means that some data couldn't be read, and is missing from the saved files.
+	//
+	// Pruned is the number of unreadable documents that were deleted, as requested in [Save].Prune.
+	// It is nil if the agent has ignored that request.
+	//
+	// Release 1.0 added both fields.
 	Partial bool `json:"partial,omitempty"`
 	Pruned  *int `json:"pruned,omitempty"`
 	// Keys maps each SCOPE.COLLECTION to the file that lists the keys of its pruned documents. The

@@ -84,12 +84,14 @@ func ScopeOf(c Command) (scope Scope, vb uint16) {
 
 // Limits are timeouts for a node.
 type Limits struct {
-	// State is for changing a copy's state, Query for reads.
+	// State is the timeout for changing a vbucket's state. Query is the timeout for commands that
+	// only read.
 	State, Query time.Duration
 	// Grace is how long a worker that gets a [Prepare] waits for the running commands of older
 	// epochs. After that, it resets its connections to the node, which makes those commands fail.
 	Grace time.Duration
-	// Replication has the timeouts that the DCP replications into the node apply themselves.
+	// Replication holds the timeouts for the DCP replications into the node. The replications enforce
+	// these, not the worker.
 	Replication dcp.Limits
 }
 
@@ -108,10 +110,11 @@ func stateTimeout(l Limits, _ Command) time.Duration   { return l.State }
 func queryTimeout(l Limits, _ Command) time.Duration   { return l.Query }
 func prepareTimeout(l Limits, _ Command) time.Duration { return l.Replication.PrepareTime() }
 
-// applyTimeout includes the time to close streams first.
+// applyTimeout returns the timeout for [ApplyStates], which closes streams and then sets states.
 func applyTimeout(l Limits, _ Command) time.Duration { return l.Replication.ShutTime() + l.State }
 
-// expelTimeout includes the time to read the copies' states.
+// expelTimeout returns the timeout for [Expel], which closes streams and then reads the vbucket
+// states.
 func expelTimeout(l Limits, _ Command) time.Duration { return dcp.ExpelTime + l.Query }
 
 func openTimeout(l Limits, c Command) time.Duration {

@@ -13,35 +13,40 @@ type Workers interface {
 	// Start starts the worker of a bucket on a node, and the replications that it controls, unless
 	// they are already running.
 	Start(ctx context.Context, bucket, node string) error
-	// Stop stops the worker and its replications if they are running, and returns the seqnos that
-	// the node has confirmed over these replications. It closes the connections without sending the
-	// node anything.
+	// Stop stops a worker and its replications, if they are running. It closes the connections
+	// without sending anything to the node. The result says up to which seqnos the node may have
+	// acknowledged durable writes over these replications.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
-	// Worker returns the process that answers a [Command] with an [Answer]. Reads are answered at
-	// any time, changes to the same vbucket run in the order they arrive. Calls fail if the worker
-	// does not run. The event of a crashed replication is published before any answer that results
-	// from the crash.
+	// Worker returns the process to send commands to, for one bucket on one node. The process replies
+	// to each [Command] with an [Answer]. It answers reads at any time, and runs changes to the same
+	// vbucket in the order of their arrival. Calls to it fail if the worker isn't running.
+	//
+	// If a replication crashes, the event that reports the crash is published first. Any replies that
+	// result from the crash come after it.
 	Worker(bucket, node string) *actors.PID
-	// Limit returns a worker's timeout for a command, 0 for none.
+	// Limit returns how long a worker lets the given command run, or 0 if the worker sets no timeout.
 	Limit(c Command) time.Duration
 
-	// Count sets the vbuckets of a bucket that are being moved to a node. The replication traffic
-	// of these vbuckets into that node then counts as move traffic. Carried returns the total move
-	// traffic in bytes, which never decreases.
+	// Count tells the workers which of a bucket's vbuckets are being moved to a node, so that they
+	// can measure the traffic of those moves. The replication traffic of these vbuckets into that
+	// node is then added to a running total of bytes. Carried returns that total, which never
+	// decreases.
 	Count(bucket, node string, vbs []uint16)
 	// CountNothing stops counting move traffic.
 	CountNothing()
 	Carried() uint64
 }
 
-// Confirmed maps each vbucket to the highest seqno up to which a node may have acknowledged durable
-// writes to the active. For a vbucket without an entry, that seqno is unknown.
+// Confirmed says which durable writes a node's replicas may have acknowledged to their actives. It
+// maps each vbucket to a seqno above which the replica has acknowledged nothing. Nothing is known
+// about a vbucket that has no entry.
 type Confirmed map[uint16]uint64
 
-// Block records the copies on a node on which a failover has stopped writes, so that writes are
-// only allowed again if the engine hasn't restarted meanwhile. Load identifies the bucket's
-// incarnation, as in [Copies].Load. UUIDs has each copy's UUID, which reveals a crash of the engine
-// even if Load is empty.
+// Block describes a node at the moment when a failover stopped writes on it. It is used later to
+// check that the engine hasn't restarted since, because only then may writes be allowed again.
+//
+// A restart changes the ID in [Copies].Load, which is saved in the Load field. That ID may be
+// empty, so the UUIDs field also saves each copy's UUID, which changes if the engine crashes.
 type Block struct {
 	Load  string
 	UUIDs map[uint16]uint64

@@ -102,14 +102,15 @@ func (c *client) do(request call) error {
 	return err
 }
 
-// each calls ask for all members concurrently, and yields their answers as they arrive, until ctx
-// ends.
+// each sends a request to all etcd members concurrently, and yields the replies as they arrive. It
+// stops yielding when ctx ends.
 //
-// The requests themselves don't use ctx. They keep running after the caller has stopped listening,
-// with the timeout of a lease renewal. This is for the sake of lease renewals, whose caller stops
-// at the first success. Cancelling the other requests would close those members' renewal streams,
-// so a member that is only a little slower than the others would need a new stream for every
-// renewal.
+// The requests are not cancelled when ctx ends or the caller stops iterating. They run until they
+// finish or time out, with the same timeout as a lease renewal.
+//
+// This matters for lease renewals, where the caller stops at the first success. Cancelling a
+// renewal closes its gRPC stream. So a member that is always slightly slower than the others would
+// need a new stream for every renewal.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))

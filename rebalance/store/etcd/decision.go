@@ -1,29 +1,33 @@
 package etcd
 
-// attempt is a transaction that has been sent at least once.
+// attempt is the state of one commit to etcd, whose transaction may have to be sent several times
+// before the outcome is known.
 type attempt struct {
-	// leader is our value of the leader key. last is the value of the head key that we last loaded
-	// or wrote, and next is the value that this transaction writes.
+	// leader and last are the values that etcd's leader key and head key must still have for the
+	// transaction to apply. Every commit changes the head key, and the third field is the value that
+	// this one writes to it.
 	leader, last, next string
-	// unanswered means that an earlier try had no answer, so it may have been applied,
-	// or may still be.
+	// unanswered means that the transaction has been sent before, without a reply. So etcd may
+	// already have applied it, or may still do so.
 	unanswered bool
-	// checking means that further tries leave out the writes. They only evaluate the conditions, to
-	// find out whether an earlier try was applied.
+	// checking means that the transaction is now sent with its conditions only, and without its
+	// writes. The reply shows whether etcd applied it when it was sent before.
 	checking bool
 }
 
 // answer is etcd's response to an attempt.
 type answer struct {
-	// The field held is true if the transaction's conditions were met, so that etcd has applied all
-	// its writes. If they weren't met, the fields leader and head have the values that the leader
-	// key and the head key now have in etcd.
+	// held is true if the transaction's conditions were met, so that etcd has applied its writes.
+	// Otherwise the other two fields hold the current values of the two keys in those conditions, the
+	// leader key and the head key.
 	held         bool
 	leader, head string
-	// refused means that etcd has rejected the request, because the request is too large or because
-	// etcd is out of space. In the second case, full is set too, and the write may have been
-	// applied anyway: the write that exhausts etcd's space is applied, but still gets the error.
-	// failed stands for any other error, after which the outcome is unknown.
+	// refused, full and failed are flags that classify etcd's error, if there was one:
+	//
+	//   - refused: etcd has rejected the request, because it is too large or etcd is out of space.
+	//   - full: etcd is out of space, in which case refused is set too. The write may still have been
+	//     applied, because the write that uses up the last space succeeds but gets this error.
+	//   - failed: any other error. It is unknown whether the write was applied.
 	refused, full, failed bool
 }
 

@@ -115,10 +115,12 @@ func (d *disk) read(from, before string) (page []pair, err error) {
 	return page, err
 }
 
-// Commit implements [store.Disk]. If etcd's answer is lost, Commit sends the transaction again. It
-// can't be applied twice, because it changes the head key, and requires that key to have its
-// previous value. If the repetition finds this commit's own value in the head key, the first try
-// has succeeded.
+// Commit implements [store.Disk]. It writes the changes in one etcd transaction, and sends that
+// transaction again if the reply is lost.
+//
+// Resending is safe because of the head key. Every transaction writes a unique value to that key,
+// and only applies if the key still has its previous value. So no transaction is applied twice. If
+// a resent transaction finds its own value in the key, it was already applied.
 func (d *disk) Commit(changes []store.Change) error {
 	try := attempt{leader: d.leader, last: d.head, next: fmt.Sprintf("%d %s", changes[len(changes)-1].Revision, rand.Text())}
 	conditions := []pair{{d.prefix + leaderKey, try.leader}, {d.prefix + headKey, try.last}}
@@ -177,9 +179,10 @@ func (d *disk) Close() error {
 	return d.close()
 }
 
-// Compressors are pooled, because creating one takes longer than compressing a vbucket map. Maps
-// are written many times a second, so the quick compressors are normally used. The thorough ones
-// are only for values above hugeValue, which might not fit into a request otherwise.
+// These are pools of compressors, because creating a compressor takes longer than compressing a
+// vbucket map. Most values use the quick pool, since maps are written many times a second. Values
+// larger than hugeValue use the thorough pool, because they might not fit into an etcd request
+// otherwise.
 var (
 	quick    = compressors(flate.BestSpeed)
 	thorough = compressors(flate.DefaultCompression)

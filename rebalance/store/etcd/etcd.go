@@ -117,9 +117,9 @@ type waiter struct {
 	announcement announcement
 }
 
-// candidate describes our last attempt to become the leader, and its lease. It is kept because the
-// attempt may have succeeded even though etcd's answer was lost. The next poll then finds our value
-// in the leader key.
+// candidate records our latest attempt to become the leader: the ID of its lease, and the value
+// that we tried to write to the leader key. If etcd's reply is lost, we don't know whether the
+// attempt has succeeded. The next poll finds out by comparing the leader key with this value.
 type candidate struct {
 	id     int64
 	leader string
@@ -218,9 +218,11 @@ func (w *waiter) report(now Wait) {
 	}
 }
 
-// elect returns the value of the leader key, which identifies the current leader. If there is no
-// leader, it tries to make this manager the leader. But an unfit manager first gives the other
-// standbys a chance: it returns "" until there has been no leader for [unfitDelay].
+// elect finds out who the leader is, and returns the value of the leader key. If there is no
+// leader, it tries to make this manager the leader.
+//
+// A manager whose [Options].Fitness check fails lets the other standbys go first. It only tries
+// once there has been no leader for [unfitDelay]. Until then, elect returns "".
 func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {
@@ -291,9 +293,10 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 	return leader, err
 }
 
-// lead loads the store after this manager has won the election. If the lease is lost while it
-// loads, lead returns nil, nil, so that [Open] goes back to waiting. For [OpenNow], it returns the
-// error.
+// lead loads the store from etcd, after this manager has won the election.
+//
+// The lease may be lost during the load. If the caller is [Open], lead then returns nil, nil, so
+// that Open goes back to waiting. If the caller is [OpenNow], lead returns the error.
 func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	l := newLease(w.calls, w.timeouts, w.candidate, w.Log)
 	w.withdraw(ctx)

@@ -92,10 +92,11 @@ func (l *lease) keepAlive() {
 	}
 }
 
-// retry calls f until f reports that it is done. Each call goes through the function run, which
-// gives it a timeout. retry gives up if the lease runs out by our own clock, or if f still isn't
-// done after requestTimeout. In both cases it declares the lease lost, which ends this manager's
-// time as the leader.
+// retry repeats an etcd request until the request's function returns true. The runner applies a
+// timeout to each try.
+//
+// retry gives up when the lease expires by our own clock, or after requestTimeout in total. In
+// either case it marks the lease as lost, so this manager stops being the leader.
 func (l *lease) retry(run runner, f func(ctx context.Context) (done bool, err error)) error {
 	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {
@@ -126,7 +127,8 @@ func (l *lease) retry(run runner, f func(ctx context.Context) (done bool, err er
 	}
 }
 
-// setEnd moves our deadline for the lease, unless the lease is lost.
+// setEnd sets the time at which we consider the lease expired. It does nothing if the lease is
+// already lost.
 func (l *lease) setEnd(end time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -165,8 +167,12 @@ func (l *lease) ends() time.Time {
 	return l.end
 }
 
-// Until returns the time before which no other manager can have the store. Compare the result with
-// time.Now immediately.
+// Until returns the time when the lease will expire unless it is renewed. No other manager can open
+// the store before then.
+//
+// Compare the result with time.Now at once, rather than keeping it. The lease is timed with a clock
+// that keeps running while the machine is suspended, and the result is only converted from that
+// clock.
 func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(timing.BootTime())) }
 
 // close revokes the lease. If that fails, the lease expires by itself.

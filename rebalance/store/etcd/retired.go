@@ -16,8 +16,9 @@ import (
 
 // Profile is the information that a manager advertises to the other managers.
 type Profile struct {
-	// ID distinguishes the manager from a successor with the same name and address. It must stay
-	// the same when the manager restarts. A manager without an ID can't be retired.
+	// ID identifies the manager, so that it can be barred from leading by listing it in Retired. A
+	// replacement machine may have the same name and address, but has a different ID. The ID must
+	// stay the same when the manager restarts. A manager without an ID can't be retired.
 	ID string
 	// Retired are the IDs of managers that must never lead again. etcd keeps every ID that any
 	// manager has ever listed.
@@ -30,9 +31,9 @@ type Profile struct {
 	Managers int
 	// URLs are the URLs of all managers that the cluster should have, if they are known. Since 1.2.
 	//
-	// The leader uses them when a machine asks for permission to stop while a manager is missing.
-	// If the missing manager belongs on that very machine, the machine can still get permission,
-	// because stopping it takes no further manager away.
+	// They tell the leader which machine a missing manager belongs on. That matters when a machine
+	// asks for permission to shut down while a manager is missing. If the missing manager is the
+	// machine's own, the leader can still agree, because no further manager is lost.
 	URLs []string
 	// Expiring describes the manager's certificates that expire soon. While the manager is a
 	// standby, it is published as [Standby].Expiring, for the leader to report. Since 1.3.
@@ -43,7 +44,7 @@ type Profile struct {
 var ErrRetired = errors.New("this manager must not lead, because its machine was retired")
 
 const (
-	// maxRetired bounds the IDs that are read from etcd.
+	// maxRetired is the most IDs of retired managers that are read from etcd.
 	maxRetired = 4096
 	// retirementInterval is the interval at which the leader checks whether it has been retired.
 	retirementInterval = 2 * time.Second
@@ -54,8 +55,9 @@ func (s *Store) RetiredManagers(ctx context.Context) ([]Standby, error) {
 	return s.readAnnouncements(ctx, straysKey, afterStrays)
 }
 
-// syncRetired returns [ErrRetired] if this manager is retired. Otherwise it records any retired IDs
-// that are missing from etcd, for example because etcd has lost its data.
+// syncRetired reads etcd's list of retired managers, which must never lead again. It returns
+// [ErrRetired] if this manager is on the list. Otherwise it adds any IDs from [Profile].Retired
+// that the list lacks, for example because etcd has lost its data.
 func (o *Options) syncRetired(ctx context.Context, c calls, t *timeouts, profile Profile) error {
 	if profile.ID == "" && len(profile.Retired) == 0 {
 		return nil
@@ -70,8 +72,8 @@ func (o *Options) syncRetired(ctx context.Context, c calls, t *timeouts, profile
 			return ErrRetired
 		}
 		for _, id := range profile.Retired {
-			// Never record our own ID as retired: if all managers share that ID, none
-			// of them could lead.
+			// Skip our own ID, even if the profile lists it as retired. All managers might have that same
+			// ID, and then none of them could lead.
 			if id == "" || id == profile.ID || slices.Contains(recorded, record(id)) {
 				continue
 			}
@@ -84,8 +86,9 @@ func (o *Options) syncRetired(ctx context.Context, c calls, t *timeouts, profile
 	})
 }
 
-// watchRetirement gives up the store if this manager is retired while it leads. It leaves the
-// handling of etcd failures to the lease renewal.
+// watchRetirement runs while this manager is the leader. It periodically checks whether the manager
+// has been retired, and if so gives up the lease. It ignores errors from etcd, because the
+// goroutine that renews the lease deals with outages.
 func (s *Store) watchRetirement() {
 	for timing.Sleep(s.ctx, retirementInterval) {
 		if err := s.options.syncRetired(s.ctx, s.calls, s.timeouts, s.options.Profile()); errors.Is(err, ErrRetired) {

@@ -46,20 +46,22 @@ func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all
 	return all, err
 }
 
-// Fitness returns the result of [Options.Fitness], or nil if that isn't set. The leader uses it
-// when it can't reach any agent, to decide how soon to step down in favour of a standby: see
-// [store.Shared]. If it has never reached an agent, it steps down sooner if Fitness returns an
-// error.
+// Fitness returns an error if this manager is unfit to be the leader. It calls [Options.Fitness],
+// and returns nil if that isn't set.
+//
+// A leader that has never reached any agent uses the result to decide when to step down in favour
+// of a standby. It steps down sooner if it is unfit: see [store.Shared].
 func (s *Store) Fitness() error { return s.options.Fitness() }
 
 // Managers returns [Profile].Managers, the number of managers that the cluster should have.
 //
-// While fewer are running, the leader refuses to store the first bucket setting that needs
-// [store.Buckets.RequireBucketSettings]. That would lock releases before 0.8 out of the store, and
-// a missing manager may still run such a release.
+// The leader uses it to tell whether a manager is missing, and so might still run a release before
+// 0.8. In that case, the leader refuses bucket settings that would newly lock such releases out of
+// the store: see [store.Buckets.RequireBucketSettings].
 func (s *Store) Managers() int { return s.options.Profile().Managers }
 
-// URLs returns this manager's [Options].URL, and [Profile].URLs.
+// URLs returns this manager's own URL, from [Options].URL, and the URLs of all managers that the
+// cluster should have, from [Profile].URLs.
 func (s *Store) URLs() (own string, all []string) { return s.options.URL, s.options.Profile().URLs }
 
 // announcement is a standby's key in etcd.
@@ -69,9 +71,11 @@ type announcement struct {
 	stored *Standby // nil until it is stored in etcd
 }
 
-// announce registers this manager in etcd as a standby. Until that has succeeded, the leader
-// reports the standby as missing. The argument under is the prefix of the key to write:
-// standbysKey, or straysKey if this manager is retired.
+// announce writes a key to etcd that tells the leader that this standby is running. Until that has
+// succeeded, the leader reports the standby as missing.
+//
+// The caller chooses the key's prefix. It is normally standbysKey. A manager that has been retired,
+// and so must never lead, uses straysKey instead.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
 	standby.ID, standby.Settings, standby.Expiring = profile.ID, profile.Settings, profile.Expiring
@@ -86,11 +90,12 @@ func (w *waiter) announce(ctx context.Context, under string, profile Profile, un
 	}
 }
 
-// storeAnnouncement writes the key that announces this standby, if its content has changed, and
-// keeps the key's lease alive. If there is no lease yet, or it has expired, it gets a new one.
+// storeAnnouncement maintains the etcd key that shows that this standby is running. It renews the
+// key's lease, or gets a new lease if there is no valid one. It only writes the key if the key is
+// new or its value has changed.
 //
-// It renews the lease both after getting it and after writing the key. If etcd's disks are slow,
-// those two requests together can take longer than the lease lasts.
+// On slow disks, getting a lease and writing the key can together take longer than the lease lasts.
+// So the lease is renewed after each of those two steps.
 func (w *waiter) storeAnnouncement(ctx context.Context, under string, standby Standby) error {
 	a := &w.announcement
 	renew := func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, a.lease) }

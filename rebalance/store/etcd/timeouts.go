@@ -16,15 +16,15 @@ const (
 	slowPeriod = time.Minute
 )
 
-// timeouts adapts the timeout of calls to etcd's speed. A short timeout lets the client move on
-// quickly from a member that hangs. But if etcd's disks are slow, no member can answer that
-// quickly, so the timeout must grow.
+// timeouts chooses the timeouts for calls to etcd, based on how long recent calls have taken. A
+// short timeout is normally best, because it lets the client move on quickly from a member that
+// hangs. But if etcd's disks are slow, all members are slow, and the timeout has to grow.
 //
-// A long timeout can't make us lead for longer than etcd keeps our lease. We count the lease's time
-// from when a renewal was sent, however late the answer arrives.
+// Longer timeouts don't risk two leaders. We count our lease from when we sent the renewal, not
+// from when the reply arrived, so a late reply can't make us overestimate it.
 type timeouts struct {
-	// waited is the longest recent call, including those that failed or timed out. answered is the
-	// longest recent call that succeeded.
+	// waited and answered both track how long the slowest recent call took. The first covers all
+	// calls, including those that failed or timed out. The second only covers successful calls.
 	waited, answered longestCall
 }
 
@@ -37,9 +37,12 @@ func (t *timeouts) run(ctx context.Context, call func(ctx context.Context) error
 	return t.runWithin(ctx, t.waited.timeout(), call)
 }
 
-// runRenewal is like run, but only calls that have succeeded lengthen its timeout. While etcd
-// elects its own leader, all calls time out. If those calls lengthened the timeout, the renewal
-// would not be retried in time to save the lease.
+// runRenewal runs a lease renewal with a timeout. Unlike [timeouts.run], it bases the timeout on
+// successful calls only.
+//
+// The reason is that all calls time out while etcd holds an election of its own. If that lengthened
+// the timeout, a renewal could still be hanging when the election is over, and be retried too late
+// to save the lease.
 func (t *timeouts) runRenewal(ctx context.Context, call func(ctx context.Context) error) error {
 	return t.runWithin(ctx, t.answered.timeout(), call)
 }

@@ -44,10 +44,10 @@ func (c *client) Voters(ctx context.Context) (voters []store.Voter, _ error) {
 	return voters, nil
 }
 
-// answersDirectly connects to a member at the client URL that the member advertises, and reports
-// whether it answers. [client.Voters] calls it for each member that hasn't answered through the
-// configured endpoints. Either the member isn't among those endpoints, or it is and gets a second
-// chance this way.
+// answersDirectly reports whether an etcd member answers at the client URL that it advertises.
+// [client.Voters] uses it for the members that haven't answered through the configured endpoints.
+// That reaches members that aren't configured as endpoints at all, and gives the others a second
+// chance.
 func (c *client) answersDirectly(ctx context.Context, listed *pb.Member) bool {
 	if len(listed.GetClientURLs()) == 0 { // it has never started
 		return false
@@ -70,8 +70,9 @@ func hostsOf(m *pb.Member) (hosts []string) {
 	return hosts
 }
 
-// listMembers returns nil if m doesn't answer, or doesn't belong to the agreed cluster. The request
-// is linearizable, so only a member that is in touch with a quorum answers it.
+// listMembers asks m for the list of etcd's members. It returns nil if m doesn't answer, or belongs
+// to a different etcd cluster than the one that [client.Agree] has selected. The request is
+// linearizable, so a reply also proves that m is in touch with a quorum.
 func (c *client) listMembers(ctx context.Context, m *member) (list *pb.MemberListResponse) {
 	cluster, err := m.do(func(c *clientv3.Client) (_ *pb.ResponseHeader, err error) {
 		list, err = pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
