@@ -38,17 +38,21 @@ var (
 	errQuit          = errors.New("kvnode: the peer has sent QUIT")
 )
 
-// conn is an accepted connection. Its reader goroutine owns it. Until it becomes a DCP connection,
-// that goroutine also writes, so that a client which does not read is not served. A DCP connection
-// has a second goroutine for writing, the pump, so that changing a document never waits for a
-// replica's socket.
+// conn is a connection that the node has accepted. It is owned by the goroutine that reads its
+// requests.
+//
+// On an ordinary connection, the same goroutine also writes the answers. If the client stops
+// reading them, the node therefore stops serving it. A DCP connection has a separate goroutine for
+// writing, called the pump, so that a write to a document never waits for a replica's socket.
 type conn struct {
 	node   *Node
 	socket net.Conn
 	out    *outbox
 	bucket atomic.Pointer[bucket]
 	dcp    atomic.Pointer[dcpEnd]
-	// streamer is set if a user other than the node's own account has opened a DCP connection.
+	// streamer records who opened this DCP connection, so that the user's privilege can be checked
+	// again when the RBAC file changes. It is nil on ordinary connections, and for the node's own
+	// account, [Options].User.
 	streamer atomic.Pointer[streamer]
 	// wake tells the pump that there may be something to do.
 	wake chan struct{}
@@ -58,13 +62,16 @@ type conn struct {
 	// wrote is when the last write started, in Unix nanoseconds.
 	wrote atomic.Int64
 	once  sync.Once
-	// stalled is set once a request on this connection has had to wait: for a paused node to
-	// resume, for a takeover to finish, or for replicas to acknowledge a durable write.
-	// [conn.flush] then keeps the connection open if the client has gone, so that its remaining
-	// requests are still executed.
+	// stalled is set once a request on this connection has had to wait for one of these:
+	//   - a paused node to resume;
+	//   - a pending vbucket to become active;
+	//   - replicas to acknowledge a durable write.
+	//
+	// The client may give up and disconnect during such a wait. The node must still execute the
+	// requests that it had sent, so [conn.flush] then keeps the connection open.
 	stalled atomic.Bool
 
-	// The fields below belong to the reader.
+	// The fields below are only used by the goroutine that reads the connection's requests.
 	authenticated bool
 	// user is the name of the user who has logged in. It is empty if the client used the node's own
 	// account, [Options].User.
@@ -107,7 +114,8 @@ func newConn(n *Node, socket net.Conn) *conn {
 	}
 }
 
-// end is the connection's DCP end; nil before its OPEN.
+// end returns the DCP producer or consumer that runs on this connection. It returns nil until a DCP
+// OPEN has created one.
 func (c *conn) end() dcpEnd {
 	if p := c.dcp.Load(); p != nil {
 		return *p
@@ -222,7 +230,8 @@ func (c *conn) handle(f mcbp.Frame) error {
 	return errBadMagic
 }
 
-// isStreamCommand reports whether a request is for a DCP end rather than for the node.
+// isStreamCommand reports whether op is a DCP command other than OPEN. The connection's producer or
+// consumer handles such commands.
 func isStreamCommand(op mcbp.Opcode) bool {
 	return op > mcbp.OpDCPOpen && op <= mcbp.OpDCPCacheTransferEnd
 }
@@ -250,12 +259,12 @@ func (c *conn) drainOutbox() {
 	c.out.waitBelow(outboxLimit)
 }
 
-// flush writes the pending output. On an error it closes the connection, which the reader goroutine
-// notices.
+// flush writes the pending output to the socket. If the write fails, flush closes the connection,
+// and the reader goroutine notices that.
 //
-// There is one exception. If an ordinary client has disconnected after one of its requests had to
-// wait (see the stalled field), the connection stays open. Like a real engine, the node then still
-// executes the requests that piled up during the wait.
+// The exception is a non-DCP client that disconnects after one of its requests has had to wait, for
+// example for a durable write to commit. Its connection stays open, so that the node, like a real
+// engine, still executes the requests that piled up during the wait.
 func (c *conn) flush() {
 	err := c.out.flush(c.writer())
 	if err == nil {
@@ -330,9 +339,11 @@ func (c *conn) reply(p *mcbp.Packet) {
 	}
 }
 
-// answer builds a response to f with a status. NOT_MY_VBUCKET includes the selected bucket's
-// cluster configuration, unless the peer already has it and has asked not to get duplicates. Only
-// the reader may call it.
+// answer builds a response to the request f with the given status. Only the connection's reader
+// goroutine may call it.
+//
+// A NOT_MY_VBUCKET response carries the selected bucket's cluster configuration, unless the client
+// already has that configuration and has asked not to get duplicates.
 func (c *conn) answer(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 	p := mcbp.Response(f, c.compatibleStatus(f, status))
 	b := c.bucket.Load()
@@ -356,7 +367,7 @@ const (
 type frameReader struct {
 	r   io.Reader
 	buf []byte
-	// buf[from:to] has been read but not returned.
+	// buf[from:to] holds the bytes that have been read from r but not yet returned as frames.
 	from, to int
 	// keep is the size of the largest body to buffer, in bytes. A longer body is discarded as it
 	// arrives; skip is the number of bytes still to be discarded.
@@ -368,9 +379,12 @@ func newFrameReader(r io.Reader) *frameReader {
 	return &frameReader{r: r, buf: make([]byte, readBufferSize), keep: math.MaxUint32}
 }
 
-// next returns the next frame, or ok false if more must be read first. The frame is valid until the
-// next fill. If the frame's body is too long to buffer, only its header is returned. An error is
-// always a [mcbp.MalformedError], and is not recoverable.
+// next returns the next frame in the buffer. If the buffer holds no complete frame, ok is false,
+// and the caller must call [frameReader.fill] to read more. That call invalidates the frames
+// returned earlier.
+//
+// If a frame's body is too long to buffer, only its header is returned. An error is always a
+// [mcbp.MalformedError], and is not recoverable.
 func (r *frameReader) next(maxBody uint32) (f mcbp.Frame, ok bool, err error) {
 	if dropped := min(r.skip, r.to-r.from); dropped > 0 {
 		r.skip -= dropped
@@ -408,9 +422,9 @@ func (r *frameReader) fill() error {
 	return err
 }
 
-// makeRoom makes room in the buffer for the next read. The buffer doubles only when a single frame
-// has filled it, so a header that merely claims a large body never makes it grow. It shrinks again
-// after a large frame has been read.
+// makeRoom makes room in the buffer for the next read. The buffer doubles only when the received
+// bytes of a single frame have filled it. A peer therefore can't make it grow just by claiming a
+// large body in a header. A buffer that has grown large shrinks again once it is empty.
 func (r *frameReader) makeRoom() {
 	rest := r.buf[r.from:r.to]
 	switch {
@@ -506,22 +520,25 @@ func (o *outbox) flush(w io.Writer) error {
 	return nil
 }
 
-// fail discards everything pending, now and later. The caller holds mu.
+// fail discards the pending output, and makes the outbox discard anything that is appended later.
+// The caller holds mu.
 func (o *outbox) fail() {
 	o.failed = true
 	o.pending, o.spare = nil, nil
 	o.changed.Broadcast()
 }
 
-// abandon is like fail, for callers that don't hold the lock. It wakes callers of waitBelow.
+// abandon discards all pending and future output, and wakes the goroutines that are blocked in
+// [outbox.waitBelow]. The caller must not hold mu.
 func (o *outbox) abandon() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.fail()
 }
 
-// waitBelow waits until fewer than limit bytes are pending, or the outbox has failed: while a peer
-// does not read its answers, its requests are not read either.
+// waitBelow blocks until fewer than limit bytes are waiting to be written, or until the outbox has
+// failed. It provides backpressure: the node waits here before it handles a request, so a peer that
+// stops reading answers gets no more requests handled.
 func (o *outbox) waitBelow(limit int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -539,8 +556,8 @@ func (o *outbox) waitIdle() {
 	}
 }
 
-// firstNoop is the initial opaque for NOOPs. It keeps them far away from stream opaques, which
-// start at 1.
+// firstNoop is the initial value of the counter that supplies the opaques of a producer's NOOPs. It
+// is large so that they don't collide with the opaques of streams, which start at 1.
 const firstNoop = 10_000_000
 
 // noopState is a producer's check that its peer still responds.

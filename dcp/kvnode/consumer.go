@@ -10,9 +10,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// consumer is the receiving end of a replication. A cluster manager tells it what to stream with
-// ADD_STREAM; it does everything else by itself. It holds mu while handling a frame, so that no
-// frame has an effect after shut.
+// consumer is the receiving end of a replication. A cluster manager sends it an ADD_STREAM for each
+// vbucket to replicate, and the consumer then deals with the producer by itself.
+//
+// The consumer holds mu while it handles a frame. That guarantees that no frame takes effect after
+// [consumer.shut] has returned.
 type consumer struct {
 	link
 	consumerName string
@@ -96,9 +98,10 @@ func (c *consumer) handleMessage(f mcbp.Frame) error {
 	return nil
 }
 
-// streamOf returns the stream that message f belongs to. It returns an error status if the vbucket
-// has no stream, or if the stream has a different opaque. The status is one of the newer DCP codes
-// if the producer has agreed to use them, and otherwise the older equivalent.
+// streamOf returns the stream that the producer's message f belongs to. It returns an error status
+// if the vbucket has no stream, or if the stream's opaque differs from the message's. That status
+// is one of the DCP status codes of engine 7 if the producer has agreed to use them, and otherwise
+// its older equivalent.
 func (c *consumer) streamOf(f mcbp.Frame) (*passiveStream, mcbp.Status) {
 	s := c.streams[f.VBucket()]
 	if s != nil && s.cut.Load() {
@@ -128,7 +131,8 @@ func (c *consumer) otherOpaque() mcbp.Status {
 	return mcbp.StatusKeyExists
 }
 
-// forget removes a stream from the tables, if it is there.
+// forget removes s from c.streams and c.requests. It leaves a newer stream of the same vbucket in
+// place.
 func (c *consumer) forget(s *passiveStream) {
 	if c.streams[s.vb.id] == s {
 		delete(c.streams, s.vb.id)
@@ -154,7 +158,8 @@ func (c *consumer) handleAnswer(f mcbp.Frame) error {
 	return nil
 }
 
-// answer answers f with just a status, bypassing any interceptor.
+// answer sends a response to f that has only a status. The response doesn't pass through the node's
+// [Interceptor].
 func (c *consumer) answer(f mcbp.Frame, status mcbp.Status) { c.put(mcbp.Response(f, status).Frame()) }
 
 func (c *consumer) nextOpaque() mcbp.Opaque {
@@ -175,8 +180,10 @@ func (c *consumer) settle() {
 	c.step()
 }
 
-// step sends the frames that are due, as described at [consumer.settle]. Unlike settle, it doesn't
-// record that input has arrived, so it can be called at other times too. The caller holds mu.
+// step sends whichever of these frames are due: the next requests of the negotiation with the
+// producer, the STREAM_REQs that were waiting for the negotiation to finish, and a buffer
+// acknowledgement. It may be called at any time, not only after input has arrived. The caller holds
+// mu.
 func (c *consumer) step() {
 	n := &c.negotiation
 	if !n.started && len(c.queued) > 0 {
@@ -261,11 +268,13 @@ func (c *consumer) shut() {
 	c.queued = nil
 }
 
-// negotiation is the sequence of requests that a consumer sends to its producer before its first
-// STREAM_REQ, in the same order as in real engines: GET_ERROR_MAP, whose result is unused, and
-// CONTROLs. The requests go out in groups, and each group must be fully answered before the next is
-// sent; with current engines every group has one request. A negotiation only decides what to send;
-// the consumer does the sending.
+// negotiation tracks the handshake that a consumer performs with its producer before its first
+// STREAM_REQ. It only decides what to send; the consumer does the sending.
+//
+// The handshake consists of a GET_ERROR_MAP, whose result is ignored, and a series of CONTROLs, in
+// the same order as in real engines. Engine 8.0 waits for each answer before it sends the next
+// request. Engine 7.2 sends some requests together. So the requests are arranged in groups, and
+// each group must be fully answered before the next one is sent.
 type negotiation struct {
 	started bool
 	// finishedOnce means that the initial negotiation is complete. From then on streams may be
@@ -275,8 +284,9 @@ type negotiation struct {
 	// waiting are the unanswered requests, by opaque.
 	waiting map[mcbp.Opaque]setting
 
-	// The results of the negotiation. buffer is the last buffer size that the producer accepted, in
-	// bytes; 0 without flow control.
+	// The remaining fields hold the results of the negotiation. v7Status means that the producer has
+	// agreed to use the DCP status codes of engine 7. buffer is the last flow-control buffer size
+	// that the producer accepted, in bytes, or 0 without flow control.
 	v7Status bool
 	// syncWrites means that the producer sends durable writes and accepts acknowledgements.
 	syncWrites bool
@@ -298,7 +308,9 @@ const (
 	settingBuffer       = "connection_buffer_size"
 )
 
-// start prepares the requests. Only a consumer with a name can acknowledge durable writes.
+// start builds the list of requests that an engine of the given version would send. Durable writes
+// are only negotiated if the consumer has a name, because the producer needs the name to tell which
+// node an acknowledgement comes from.
 func (n *negotiation) start(version Version, consumerName string, buffer uint32) {
 	n.started = true
 	interval := "0.100000"
@@ -351,7 +363,8 @@ func (n *negotiation) resize(buffer uint32) {
 // isFinished reports whether nothing is left to ask or wait for.
 func (n *negotiation) isFinished() bool { return n.started && len(n.waiting) == 0 && len(n.rest) == 0 }
 
-// next returns the requests to send now, with opaques from the counter.
+// next returns the next group of requests to send, and calls the given function to get an opaque
+// for each. It returns nil while an earlier request is unanswered, or if no requests are left.
 func (n *negotiation) next(opaque func() mcbp.Opaque) []mcbp.Frame {
 	if len(n.waiting) > 0 || len(n.rest) == 0 {
 		return nil
@@ -400,9 +413,9 @@ func (n *negotiation) handleAnswer(opaque mcbp.Opaque, status mcbp.Status) bool 
 	return true
 }
 
-// passiveStream receives the changes of a vbucket. The lock of the consumer that owns the stream
-// guards its fields, unless their comments say otherwise. The field cut is atomic, because the
-// vbucket sets it without that lock.
+// passiveStream is the consumer's side of a DCP stream: it receives the changes of one vbucket. The
+// consumer's mu guards its fields, unless their comments say otherwise. The cut flag is atomic
+// because the vbucket sets it without holding that lock.
 type passiveStream struct {
 	vb     *vbucket
 	opaque mcbp.Opaque
@@ -415,16 +428,20 @@ type passiveStream struct {
 	start     uint64
 	// A closed stream ignores any further messages.
 	closed bool
-	// last is the newest seqno received. confirm means that the producer wants an answer to the
-	// current snapshot's marker. That answer is due when last reaches ackAt, the end of the
-	// snapshot.
+	// last is the newest seqno received.
+	//
+	// A producer can ask the consumer to confirm that it has received a whole snapshot. confirm is
+	// then set, and ackAt is the snapshot's end seqno. Once that seqno has arrived, the consumer
+	// confirms by answering the snapshot marker.
 	last    uint64
 	ackAt   uint64
 	confirm bool
-	// The vbucket's lock guards the next three fields, which are for acknowledging durable writes.
-	// acknowledges means that the producer has accepted the stream and wants seqno
-	// acknowledgements. They are sent through consumer, and acknowledged is the seqno in the last
-	// one.
+	// The next three fields are for acknowledging durable writes to the producer, and are guarded by
+	// the vbucket's lock.
+	//   - consumer sends the acknowledgements.
+	//   - acknowledges is set once the producer has accepted the stream, if it wants
+	//     acknowledgements.
+	//   - acknowledged is the last seqno that was acknowledged.
 	consumer     *consumer
 	acknowledges bool
 	acknowledged uint64
@@ -495,9 +512,11 @@ func (c *consumer) addStream(f mcbp.Frame) error {
 	return nil
 }
 
-// request sends a stream's STREAM_REQ, either for the first time or again after a rollback. If the
-// stream has lost its vbucket while it was waiting, for example because the vbucket became active
-// or was deleted, request instead refuses the ADD_STREAM with NOT_MY_VBUCKET.
+// request sends a stream's STREAM_REQ, either for the first time or again after a rollback.
+//
+// The stream may have been detached from its vbucket in the meantime, for example because the
+// vbucket became active or was deleted. In that case no STREAM_REQ is sent, and the manager's
+// ADD_STREAM fails with NOT_MY_VBUCKET.
 func (c *consumer) request(s *passiveStream) {
 	v := s.vb
 	v.mu.Lock()
@@ -518,10 +537,12 @@ func (c *consumer) request(s *passiveStream) {
 	c.send(v.id, r.Append(nil))
 }
 
-// handleRequestAnswer handles the producer's answer to a STREAM_REQ. If the stream was closed or
-// cut off meanwhile, its ADD_STREAM is never answered, as in real engines. The same goes for a
-// stream that another one has replaced: a manager that adds again must not mistake the old answer
-// for the new one.
+// handleRequestAnswer handles the producer's answer to a STREAM_REQ, and normally passes the
+// outcome on to the manager by answering its ADD_STREAM.
+//
+// As in real engines, the ADD_STREAM is never answered if the stream has meanwhile been closed or
+// detached from its vbucket. Nor is it answered if a newer stream has replaced this one, because
+// the manager could mistake that answer for the answer to its newer ADD_STREAM.
 func (c *consumer) handleRequestAnswer(f mcbp.Frame) error {
 	s := c.requests[f.Opaque()]
 	if s == nil {
@@ -553,10 +574,15 @@ func (c *consumer) handleRequestAnswer(f mcbp.Frame) error {
 	return nil
 }
 
-// applyStreamAnswer applies the answer to the vbucket: it adopts the failover log, or rolls back.
-// It returns the status for the ADD_STREAM, [mcbp.StatusRollback] to request again, or
-// [mcbp.StatusStreamNotFound] if the stream was cut off. A rollback that changes nothing is
-// returned as an error, because the producer would only repeat it.
+// applyStreamAnswer updates the vbucket according to the producer's answer to a STREAM_REQ: it
+// adopts the producer's failover log, or rolls the vbucket back. The result tells the caller what
+// to do next:
+//   - [mcbp.StatusRollback]: request the stream again.
+//   - [mcbp.StatusStreamNotFound]: give up, because the stream has been detached from its vbucket.
+//   - Any other status: answer the ADD_STREAM with it.
+//
+// If the producer demands a rollback that would change nothing, the result is [mcbp.StatusRange],
+// because another request would only get the same demand.
 func (c *consumer) applyStreamAnswer(s *passiveStream, answer mcbp.StreamRequestAnswer) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -592,9 +618,12 @@ func (c *consumer) answerAdd(s *passiveStream, status mcbp.Status) {
 	c.send(s.vb.id, answer.Append(nil))
 }
 
-// closeStream answers CLOSE_STREAM as real engines do. If the stream is still waiting for the
-// negotiation, the answer is "not found", and the stream opens anyway. If it has already been
-// requested, it is closed, and its ADD_STREAM is never answered.
+// closeStream answers CLOSE_STREAM. It treats a stream that is still being set up as real engines
+// do:
+//   - If the STREAM_REQ hasn't been sent yet, because the consumer is still negotiating with the
+//     producer, the answer is "not found". The stream opens later anyway.
+//   - If the STREAM_REQ has been sent but not answered, the stream is closed, and its ADD_STREAM is
+//     never answered.
 func (c *consumer) closeStream(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := c.interceptReceived(vb, f); !proceed {
@@ -727,9 +756,9 @@ func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	return nil
 }
 
-// marker handles a snapshot marker, which starts a snapshot. If the previous snapshot was not
-// received completely, the two are merged: the copy keeps the old snapshot's start and takes the
-// new one's end, because it is incomplete in that whole range.
+// marker handles a snapshot marker, which announces the next snapshot. If the previous snapshot was
+// only partly received, the two are merged into one that runs from the old start to the new end.
+// The copy isn't consistent until it has received that whole range.
 func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -759,8 +788,9 @@ func (c *consumer) documentKey(v *vbucket, wire []byte) (string, mcbp.Status) {
 	return key, status
 }
 
-// handleDocument stores a document version received from the producer. As in real engines, the
-// consumer applies the maximum TTL again.
+// handleDocument stores a document version or prepare that the producer has sent. As in real
+// engines, the replica caps the expiry at its own maximum TTL, even though the active has already
+// applied one.
 func (c *consumer) handleDocument(s *passiveStream, wire []byte, it *item) mcbp.Status {
 	key, status := c.documentKey(s.vb, wire)
 	if status != mcbp.StatusSuccess {
@@ -802,9 +832,10 @@ func (s *passiveStream) handleSeqnoAdvance(seqno uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// admits checks the seqno of an incoming message, and records it as the last one received. The
-// seqno must be above the copy's high seqno, and not beyond the end of the current snapshot. The
-// caller holds the vbucket's lock.
+// admits checks that an incoming message with this seqno may be applied, and if so records the
+// seqno as the last one received. The stream must still be attached to its vbucket. The seqno must
+// be above the copy's high seqno, and not beyond the end of the current snapshot. The caller holds
+// the vbucket's lock.
 func (s *passiveStream) admits(seqno uint64) mcbp.Status {
 	switch v := s.vb; {
 	case v.passive != s:
@@ -816,8 +847,9 @@ func (s *passiveStream) admits(seqno uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// confirm answers the snapshot's marker once the snapshot is complete, if the producer
-// asked for that.
+// confirm tells the producer that the whole current snapshot has arrived, by answering its snapshot
+// marker. It does nothing if the snapshot is still incomplete, or if the marker didn't ask for an
+// answer.
 func (c *consumer) confirm(s *passiveStream) {
 	if !s.confirm || s.last < s.ackAt {
 		return

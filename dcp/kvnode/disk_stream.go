@@ -7,13 +7,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file serves disk-only streams. As in engines, such a stream waits until its end is
-// persisted, and then sends the whole file as one snapshot, without what is only in memory.
+// This file implements DCP streams that were requested with the disk-only flag. As in real engines,
+// such a stream first waits until its end seqno has been persisted. It then sends the vbucket's
+// persisted items as a single snapshot, and leaves out changes that are only in memory.
 
 func (s *activeStream) isDiskOnly() bool { return s.request.Flags&mcbp.StreamFlagDiskOnly != 0 }
 
-// streamEnd returns the seqno at which a requested stream ends. A replica never ends one before the
-// end of its open snapshot. The caller holds mu.
+// streamEnd returns the seqno at which the stream requested by r will end. If the copy is a
+// replica, the result is at least its high seqno, and at least the end of any snapshot that it is
+// still receiving. The caller holds mu.
 func (v *vbucket) streamEnd(r mcbp.StreamRequest) uint64 {
 	switch {
 	case r.Flags&mcbp.StreamFlagDiskOnly != 0:
@@ -27,7 +29,9 @@ func (v *vbucket) streamEnd(r mcbp.StreamRequest) uint64 {
 	return r.End
 }
 
-// captureDisk is [activeStream.capture] for a disk-only stream.
+// captureDisk queues the single snapshot that a disk-only stream sends. It returns false if it has
+// queued nothing, for example because the stream's end seqno isn't on disk yet. Other streams use
+// [activeStream.capture].
 func (s *activeStream) captureDisk() bool {
 	v := s.vb
 	v.mu.Lock()
@@ -60,12 +64,13 @@ func (s *activeStream) captureDisk() bool {
 	return true
 }
 
-// readFile reads the vbucket from disk, queues the items that the stream has yet to send, and fills
-// in the durability seqnos of their snapshot marker m.
+// readFile reads the vbucket from disk, and queues the items that the stream has yet to send. It
+// copies the high prepared and high completed seqnos from disk into the snapshot marker m.
 //
-// It returns false if the read fails, which ends the stream. It also returns false if the high
-// seqno on disk differs from m.End. The flusher is then changing the file, and will wake the stream
-// again.
+// It returns false in two cases:
+//   - The read has failed, which ends the stream.
+//   - The high seqno on disk differs from m.End, because the flusher is changing the file. The
+//     flusher will wake the stream when it is done, and the stream then tries again.
 func (s *activeStream) readFile(m *mcbp.SnapshotMarker) bool {
 	h, items, err := readCopy(s.vb.bucket.flusher.file, s.vb.id)
 	if err != nil {

@@ -17,8 +17,9 @@ import (
 // maxValue is the size of the largest document, in bytes.
 const maxValue = 20 << 20
 
-// access is the common part of reads and writes: it returns the key, and the vbucket if the client
-// may use it.
+// access returns the vbucket and the document key that a read or write request refers to. It
+// returns an error status if the key is invalid, if this node has no copy of the vbucket, or if the
+// copy doesn't have the key's collection.
 func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status mcbp.Status) {
 	key, collection, status := parseKey(f.Key(), c.features.has(mcbp.FeatureCollections))
 	v = b.vb(f.VBucket())
@@ -62,8 +63,9 @@ func (c *conn) hold(v *vbucket) (alive bool) {
 	}
 }
 
-// admits checks whether clients may use the copy. If the copy is pending, it is about to become
-// active, so requests are held until then. The caller holds mu.
+// admits checks whether the copy's state allows it to serve clients: only an active copy does. A
+// pending copy is about to become active, so for it the result is [statusHeld], which makes the
+// request wait. The caller holds mu.
 func (v *vbucket) admits() mcbp.Status {
 	switch {
 	case v.deleted:
@@ -76,10 +78,12 @@ func (v *vbucket) admits() mcbp.Status {
 	return mcbp.StatusNotMyVBucket
 }
 
-// lookup finds a version of a key in a copy.
+// lookup is a method of [vbucket] that reads a key, such as [vbucket.read] or
+// [vbucket.readReplica]. Each read command uses the one that suits it.
 type lookup func(v *vbucket, key string, now time.Time) (*item, mcbp.Status)
 
-// find returns the version that a read asks for.
+// find returns the document version that the read request f asks for. It determines the vbucket and
+// the key, and reads the key with the given lookup function.
 func (c *conn) find(b *bucket, f mcbp.Frame, find lookup) (*item, mcbp.Status) {
 	v, key, status := c.access(b, f)
 	if status != mcbp.StatusSuccess {
@@ -88,7 +92,8 @@ func (c *conn) find(b *bucket, f mcbp.Frame, find lookup) (*item, mcbp.Status) {
 	return find(v, key, c.node.opts.Now())
 }
 
-// get answers GET, GETK and GET_REPLICA, which differ in the copies that they may read.
+// get returns a handler for GET, GETK or GET_REPLICA. The handler reads the document with the given
+// lookup function, which determines whether the copy must be an active or a replica.
 func get(find lookup) func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it, status := c.find(b, f, find)
@@ -371,12 +376,16 @@ func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 // document reaches the limit.
 const updateAttempts = 1000
 
-// updateFunc computes a new version from the current one, which is nil if there is none and must
-// not be modified. A nil version with success changes nothing.
+// updateFunc computes a document's new version from its current one. Its argument is nil if the
+// document doesn't exist, and must not be modified. To leave the document unchanged, the function
+// returns a nil item and a success status.
 type updateFunc func(present *item) (*item, mcbp.Status)
 
-// update replaces the current version of a key, if the client's CAS is 0 or matches that version's.
-// It returns the resulting version and the UUID of its history. The UUID is 0 if nothing changed.
+// update performs a read-modify-write: it reads a document, calls revise to compute the new
+// version, and stores that version. If the client has supplied a nonzero CAS, it must match the
+// document's.
+//
+// update returns the resulting version and the vbucket's UUID. The UUID is 0 if nothing changed.
 func (c *conn) update(
 	v *vbucket, key string, cas uint64, d *mcbp.Durability, revise updateFunc,
 ) (it *item, uuid uint64, status mcbp.Status) {
@@ -570,9 +579,11 @@ func (it *item) isExpiredAt(now time.Time) bool {
 	return !it.deleted && it.expiry != 0 && int64(it.expiry) <= now.Unix()
 }
 
-// live returns the document with this key as clients see it, or nil. It replaces an expired
-// document with a deletion, unless the final phase of a takeover is blocking changes. The copy must
-// be active; the caller holds mu.
+// live returns the document with this key, or nil if it is missing, deleted or expired. The copy
+// must be active; the caller holds mu.
+//
+// As a side effect, an expired document is replaced with a deletion. That is postponed while a
+// takeover is blocking writes, or while the key has a pending durable write.
 func (v *vbucket) live(key string, now time.Time) *item {
 	it := v.visibleVersion(key)
 	if it == nil || it.deleted {
@@ -676,9 +687,11 @@ func (v *vbucket) maskLockedCAS(it *item, now time.Time) *item {
 	return it
 }
 
-// checkLock checks the lock on a version that was read in order to change it, and returns the
-// version, which may be nil. If the document is locked, the client must supply a CAS. Whether that
-// CAS matches the lock's is checked later, when the change is stored.
+// checkLock is for read-modify-write commands. Its receiver is the version that the command has
+// read, which may be nil, and it returns that version if the command may go on.
+//
+// If the document is locked, the client must have supplied a CAS, which checkLock copies into the
+// version. Whether it is the lock's CAS is checked later, when the change is stored.
 func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	switch {
 	case it == nil || it.cas != lockedCAS:
@@ -732,8 +745,9 @@ func (v *vbucket) lock(key string, now time.Time, until int64) (*item, mcbp.Stat
 	return it, mcbp.StatusSuccess
 }
 
-// changeable returns the document of a key that a client wants to lock or unlock. The
-// caller holds mu.
+// changeable returns the document that a client wants to lock or unlock. It returns an error status
+// if the copy isn't active, if a durable write to the key is in progress, or if the document
+// doesn't exist. The caller holds mu.
 func (v *vbucket) changeable(key string, now time.Time) (*item, mcbp.Status) {
 	if v.admits() != mcbp.StatusSuccess { // these requests don't wait for a pending copy
 		return nil, mcbp.StatusNotMyVBucket
@@ -953,9 +967,11 @@ func snappyDecode(src []byte, limit int) ([]byte, error) {
 	return dst, nil
 }
 
-// snappyElement parses the tag at the start of src, which occupies used bytes. If offset is 0, a
-// literal of length bytes follows the tag; otherwise the element is a copy. used is 0 if the tag is
-// truncated or invalid.
+// snappyElement parses the tag of the snappy element at the start of src. The last result is the
+// size of the tag in bytes, or 0 if the tag is truncated or invalid.
+//
+// If offset is 0, the element is a literal: length bytes of data follow the tag. Otherwise the
+// element repeats length bytes of earlier output, starting offset bytes back.
 func snappyElement(src []byte) (length, offset, used int) {
 	tag := src[0]
 	switch tag & 3 {

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file downloads the snapshot of a vbucket from another node. As in engines, a download has no
+// This file downloads a vbucket's file snapshot from another node. A file snapshot is a copy of the
+// vbucket's persisted data, unrelated to DCP snapshots. As in real engines, a download has no
 // timeout and can't be cancelled.
 
 // downloadOrder is the value of DOWNLOAD_SNAPSHOT.

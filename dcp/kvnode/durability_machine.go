@@ -8,15 +8,17 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file decides whether durable writes commit or abort. A durable write is first prepared: it
-// has a seqno and is replicated, but cannot be read. Copies acknowledge the prepares that they
-// have. The active commits a write when a majority of each of its chains has it, and aborts it on a
-// timeout.
+// This file decides whether durable writes commit or abort.
 //
-// Writes commit in the order of their seqnos. Only writes whose client still waits are aborted, in
-// any order. A write that a copy already had when it became active or restarted may have been
-// committed and acknowledged by the previous active: it is committed again as soon as its chains
-// allow, and never aborted.
+// A durable write starts as a prepare, which has a seqno and is replicated, but can't be read.
+// Replicas acknowledge the prepares that they have received. The active commits the write once a
+// majority of each replication chain has it, and aborts the write if it times out first. Commits
+// happen in seqno order, aborts in any order.
+//
+// Only a write whose client is still waiting can be aborted. A copy may also have older prepares,
+// from before it became active or restarted. The previous active may have committed those and told
+// the clients so. They are therefore never aborted, but are committed again as soon as each chain
+// has a majority for them.
 
 // chain lists the nodes whose copies take part in a durable write, the active first. Empty names
 // are missing members, which still count when the size of the majority is computed.
@@ -58,13 +60,15 @@ type durability struct {
 	// complete is the end seqno of the last snapshot that the copy has in full. persisted is the
 	// end seqno of the last snapshot that it has in full on disk.
 	complete, persisted uint64
-	// backfilled is the end of the last disk snapshot. A disk snapshot does not preserve the
-	// durability levels of its writes, so the copy acknowledges nothing more until it has persisted
-	// the snapshot.
+	// backfilled is the end seqno of the last disk snapshot that the producer has announced. The copy
+	// acknowledges no further prepares until it has persisted that snapshot. A disk snapshot doesn't
+	// preserve durability levels, so any of its writes might require persistence.
 	backfilled uint64
-	// highPrepared is the seqno up to which every prepare is either in this copy (on disk, if its
-	// level requires that) or known to be committed or aborted. highCompleted is the seqno of the
-	// newest prepare that was committed or aborted.
+	// highPrepared is the seqno that this copy can acknowledge. Every prepare up to that seqno is
+	// either stored here, or known to be committed or aborted. A prepare whose level requires
+	// persistence only counts as stored once it is on disk.
+	//
+	// highCompleted is the seqno of the newest prepare that has been committed or aborted.
 	highPrepared, highCompleted uint64
 }
 
@@ -72,9 +76,12 @@ func newDurability(name string) durability {
 	return durability{name: name, acks: map[string]uint64{}}
 }
 
-// isPossible reports whether the topology permits durable writes. There must be at least one chain.
-// Each chain must have enough named members to form a majority, but no more than d.copies allows.
-// Whether the members are up doesn't matter.
+// isPossible reports whether the topology permits durable writes. There must be at least one chain,
+// and in each chain:
+//   - a majority of the slots must be filled with a node;
+//   - the number of nodes must not exceed the limit in d.copies, if one is set.
+//
+// Whether the nodes are up doesn't matter.
 func (d *durability) isPossible() bool {
 	for _, c := range d.chains {
 		defined := 0
@@ -90,9 +97,11 @@ func (d *durability) isPossible() bool {
 	return len(d.chains) > 0
 }
 
-// setRole sets the copy's role. After a change of role, no client is waiting for the existing
-// prepares, so they can only be committed, never aborted. Earlier acknowledgements then no longer
-// count.
+// setRole records whether the copy is active, and its replication chains.
+//
+// If the copy becomes active or stops being active, the acknowledgements received so far are
+// discarded. The queued prepares also lose their deadlines: no client is waiting for them here any
+// more, so they may be committed but must never be aborted.
 func (d *durability) setRole(active bool, chains []chain) {
 	if active != d.active {
 		for i := range d.queue {
@@ -104,41 +113,45 @@ func (d *durability) setRole(active bool, chains []chain) {
 	d.active, d.chains = active, chains
 }
 
-// prepare queues w, which must have the highest seqno so far.
+// prepare adds w to the queue of undecided writes. Its seqno must be the highest so far.
 //
-// A key has only one pending write at a time. So if an earlier write of w's key is still queued, it
-// must have been committed or aborted without this copy being notified. prepare leaves it to the
-// caller to remove that write.
+// If the queue has an earlier write to the same key, the caller must remove it. A key has only one
+// pending write at a time, so the earlier one must have been committed or aborted without this copy
+// being told.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
 // recordAck records that the named copy has all prepares up to seqno. The recorded seqno never
 // decreases while that copy exists.
 func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
 
-// removeCopy forgets a copy that is gone, and its acknowledgement. If it comes back, it
-// acknowledges again.
+// removeCopy forgets what the named replica has acknowledged. It is called when the stream to that
+// replica ends. If the replica gets a new stream, it sends its acknowledgement again.
 func (d *durability) removeCopy(name string) { delete(d.acks, name) }
 
-// recordSnapshot updates d.backfilled for an incoming snapshot marker. It takes the marker's end if
-// the snapshot is a disk snapshot, or if it ends before the last disk snapshot would have.
+// recordSnapshot handles an incoming snapshot marker. It maintains d.backfilled, the seqno that the
+// copy must persist before it acknowledges more prepares. A disk snapshot sets that seqno to the
+// snapshot's end. Any other snapshot can only lower it, which happens if it ends before the last
+// disk snapshot would have.
 func (d *durability) recordSnapshot(m mcbp.SnapshotMarker) {
 	if m.Flags&mcbp.SnapshotDisk != 0 || m.End < d.backfilled {
 		d.backfilled = m.End
 	}
 }
 
-// recordProgress records the copy's own progress.
+// recordProgress records the seqno up to which this copy has all changes, and the seqno up to which
+// it has them on disk. It then advances highPrepared as far as those seqnos allow.
 func (d *durability) recordProgress(complete, persisted uint64) {
 	d.complete, d.persisted = complete, persisted
 	d.raise()
 }
 
-// raise advances highPrepared past the queued prepares that this copy has stored as their
-// durability levels require.
+// raise advances highPrepared, the seqno that this copy can acknowledge. It moves past each queued
+// prepare that the copy has stored as required: in memory or on disk, depending on the durability
+// level.
 //
-// It also advances highPrepared to the newest committed or aborted write, but only once the
-// snapshot with that write is complete. Until then, the copy may lack an earlier prepare, which the
-// snapshot omits in favour of a newer version that has not arrived yet.
+// It can also move up to the newest write that is already committed or aborted, but only once the
+// copy has that write's whole snapshot. Until then, an earlier write may be missing: the snapshot
+// may have left out its prepare in favour of a newer version of the key, which hasn't arrived yet.
 func (d *durability) raise() {
 	if d.persisted < d.backfilled {
 		return

@@ -21,20 +21,20 @@ const (
 	// whether its memory use is above the high watermark. A write that exceeds the watermark
 	// triggers eviction sooner.
 	watermarkInterval = 5 * time.Second
-	// quotaInterval applies after the quota of a cache (an ephemeral bucket that evicts documents)
-	// was lowered. It is how often the cache checks whether it has shrunk enough for the new quota
-	// to take effect.
+	// quotaInterval is how often a cache (an ephemeral bucket that evicts documents) checks whether
+	// it can start to enforce a lowered quota. It can once it has evicted enough documents.
 	quotaInterval = 30 * time.Second
 )
 
-// reclaimer is the state of [bucket.reclaim].
+// reclaimer holds the state with which an ephemeral bucket frees memory, by purging tombstones and
+// evicting documents; see [bucket.reclaim].
 type reclaimer struct {
 	// isUrgent makes the next call of [bucket.reclaim] free memory without waiting for the usual
 	// intervals. It is set when a write exceeds the high watermark, or when the quota is lowered.
 	isUrgent atomic.Bool
-	// isPurgerOff disables the purging of tombstones. It is set when the purge age is changed to
-	// -1. As in real engines, changing the age back doesn't enable purging again; only setting the
-	// purge interval does.
+	// isPurgerOff disables the purging of tombstones. Setting the bucket's purge age parameter to -1
+	// sets the flag. As in real engines, setting the age to another value doesn't clear the flag
+	// again; only setting the purge interval parameter does.
 	isPurgerOff atomic.Bool
 	// lowerQuota is a reduced quota that is not enforced yet, and is so far only used to compute
 	// the watermarks. It is 0 if no reduction is pending.
@@ -72,7 +72,9 @@ func (b *bucket) changeQuota(quota int64) {
 	b.quota.Store(b.reclaimer.lowerQuota.Swap(0))
 }
 
-// reclaim does the work that is due in an ephemeral bucket.
+// reclaim frees memory in an ephemeral bucket, and is called periodically. It has three tasks, each
+// with its own interval: purging old tombstones, evicting documents if the bucket is a cache, and
+// putting a lowered quota into force.
 func (b *bucket) reclaim(now time.Time) {
 	isDue := func(last *time.Time, interval time.Duration) bool {
 		if now.Sub(*last) < interval {
@@ -102,9 +104,11 @@ func (b *bucket) reclaim(now time.Time) {
 }
 
 // evict evicts documents from the active copies if the bucket's memory use is above the low
-// watermark. It divides the watermark evenly among all copies, and shrinks the active copies until
-// together they fit into their shares. Replicas that exceed their own shares don't cause more
-// eviction.
+// watermark.
+//
+// The active copies get a share of the watermark in proportion to their number: if a third of the
+// copies are active, they are shrunk until together they use a third of it. So oversized replicas
+// never cause extra evictions from the actives.
 func (b *bucket) evict(now time.Time) {
 	var copies, actives, size int64
 	for v := range b.copies() {
@@ -141,9 +145,10 @@ func (v *vbucket) evict(fraction float64, now time.Time) {
 	}
 }
 
-// completedPrepares tracks the committed durable writes in one copy of an ephemeral bucket. An
-// engine keeps the prepare of such a write until it is purged like a tombstone, and can't evict the
-// document before that.
+// completedPrepares tracks the committed durable writes in one copy of an ephemeral bucket. A real
+// engine keeps the prepare of such a write in memory after the commit, and later purges it like a
+// tombstone. Until then it can't evict the document. This node uses the commit times to imitate
+// that.
 type completedPrepares struct {
 	// at maps each key to the Unix time at which its last durable write was committed.
 	at map[string]int64
@@ -162,8 +167,9 @@ func (c *completedPrepares) add(key string, now time.Time) {
 
 func (it *item) isTombstone() bool { return it.kind == document && it.deleted && !isEvent(it.key) }
 
-// purgeTombstones removes the tombstones of documents deleted at or before until, a Unix time. The
-// vbucket's newest change is always kept, so that streams can reach its seqno.
+// purgeTombstones removes the tombstones of documents that were deleted at or before the given Unix
+// time. It always keeps the vbucket's newest change, even if that is an old tombstone, so that
+// streams can still reach its seqno.
 func (v *vbucket) purgeTombstones(until int64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -217,7 +223,8 @@ func (s stats) memory(b *bucket) {
 	}
 }
 
-// statMemory reports the quota that is in force, and the one that was last set.
+// statMemory reports the quota that the bucket enforces, and the quota that was last requested. The
+// two differ while a cache is still evicting documents to fit into a lowered quota.
 func statMemory(b *bucket, s stats, _ []string) mcbp.Status {
 	s.addUint("ep_max_size", uint64(b.quota.Load()))
 	s.addUint("ep_desired_max_size", uint64(cmp.Or(b.reclaimer.lowerQuota.Load(), b.quota.Load())))

@@ -109,8 +109,8 @@ func (s *Session) Peer() string { return s.c.socket.RemoteAddr().String() }
 // Done is closed when the connection has ended.
 func (s *Session) Done() <-chan struct{} { return s.c.done }
 
-// Act makes the node handle a frame as if it had just been read from the socket. It first waits
-// until the connection has room for the response.
+// Act makes the node handle a frame as if it had just been read from the socket. It blocks while
+// the node is paused, and while too much output is already queued for the peer.
 func (s *Session) Act(f mcbp.Frame) error {
 	s.c.node.waitResumed(s.c.done)
 	s.c.drainOutbox()
@@ -212,7 +212,8 @@ func (p *producer) dropStream(vb uint16) (mcbp.Opaque, bool) {
 	return s.request.Opaque, true
 }
 
-// tapState is a connection's Tap and its state.
+// tapState holds the fields of a [conn] that are used for fault injection. Its tap is nil unless
+// [Faults] has supplied one for the connection.
 type tapState struct {
 	tap Tap
 	// mute means that the node's sending half of the connection is closed, so all its output is
@@ -238,7 +239,8 @@ func (c *conn) receive(f mcbp.Frame) error {
 	return c.tap.Receive(f)
 }
 
-// tapWriter is the destination of the outbox of a tapped connection.
+// tapWriter is an io.Writer that passes a connection's output to its [Tap] instead of writing it to
+// the socket.
 type tapWriter struct{ tap Tap }
 
 func (w tapWriter) Write(frames []byte) (int, error) {
@@ -266,7 +268,8 @@ func (c *conn) linger() {
 	scrap := make([]byte, 4<<10)
 	for c.socket.SetReadDeadline(deadline) == nil {
 		_, err := c.socket.Read(scrap)
-		// Finish has just set the deadline to wake the reader
+		// [Session.Finish] wakes the reader goroutine by setting a read deadline of "now". If that is
+		// what ended the read, keep waiting until our own deadline.
 		woken := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(deadline)
 		if err != nil && !woken {
 			return
@@ -274,7 +277,7 @@ func (c *conn) linger() {
 	}
 }
 
-// errInjectedFinish ends the reader of a finished connection.
+// errInjectedFinish stops a connection's read loop after a Tap has called [Session.Finish].
 var errInjectedFinish = errors.New("kvnode: finished by a fault")
 
 // Interceptor changes how a node handles the control frames of its DCP connections: OPEN,

@@ -22,8 +22,11 @@ type flusher struct {
 	limiter *rateLimiter
 
 	mu sync.Mutex
-	// queue lists the changed vbuckets in order, without duplicates. passed is closed when the
-	// whole queue is on disk; it is nil unless a caller is waiting for that.
+	// queue lists the vbuckets that have unwritten changes, in the order in which they changed and
+	// without duplicates.
+	//
+	// passed is a channel that is closed once all of those changes are on disk. It is nil unless a
+	// caller of [flusher.barrier] is waiting for that.
 	queue  []uint16
 	queued map[uint16]bool
 	passed chan struct{}
@@ -55,8 +58,8 @@ const (
 	// A failed write is retried after a delay, which doubles.
 	firstFlushRetry = 100 * time.Millisecond
 	lastFlushRetry  = 5 * time.Second
-	// Between rounds, changes accumulate for this multiple of the last round's
-	// duration, up to a limit.
+	// After each round of writes, the flusher pauses to let changes accumulate. The pause is
+	// gatherFactor times as long as the round took, but at most gatherLimit.
 	gatherFactor = 4
 	gatherLimit  = 250 * time.Millisecond
 )
@@ -159,7 +162,8 @@ func (fl *flusher) run() {
 	}
 }
 
-// finalFlush writes the remaining changes, if end was called with flush set.
+// finalFlush runs when the flusher stops. On a clean shutdown, it writes the remaining changes and
+// marks the file as cleanly closed. Otherwise it does nothing.
 func (fl *flusher) finalFlush() error {
 	if !fl.flush {
 		return nil
@@ -190,7 +194,8 @@ type inFlightBatch struct {
 	batch
 }
 
-// round writes changed vbuckets, a few per transaction. An error means that the node is going down.
+// round writes the unwritten changes of the given vbuckets to disk, several vbuckets per
+// transaction. Failed writes are retried, so round only returns an error if the node is going down.
 func (fl *flusher) round(vbs []uint16) error {
 	for len(vbs) > 0 {
 		var flights []inFlightBatch
@@ -286,7 +291,8 @@ func (t *diskTrouble) reason() string {
 	return ""
 }
 
-// forClients is like reason, but omits details of the node's file system.
+// forClients tells a client why writes to disk are failing, or returns "" if they aren't. Unlike
+// [diskTrouble.reason], it reveals no details of the node's file system.
 func (t *diskTrouble) forClients() string {
 	switch why := t.reason(); {
 	case why == "":
@@ -450,10 +456,10 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.handleRoleChanged()
-	// An active copy may just have added collection events, to catch up with the bucket's manifest.
-	// Engine 8.0 gives each of those events a checkpoint of its own, though only in the first
-	// copies that it loads. This node does so in every copy, so the open checkpoint starts at the
-	// last event.
+	// If the copy is active, the call above may have added collection events to bring it up to date
+	// with the bucket's manifest. Engine 8.0 starts a new checkpoint for each of those events, so
+	// make the open checkpoint start at the last one. The engine only does that for the first copies
+	// that it loads; this node does it for all.
 	if v.high > h.High+1 {
 		v.checkpoint.beginAt(v.high)
 	}
@@ -482,9 +488,11 @@ func (c *conn) awaitDiskFor(reached <-chan struct{}, limit time.Duration) (statu
 }
 
 // Real engines have one file per vbucket, which grows until it is compacted. This node has one file
-// per bucket and reuses free space, so shrinking the file is only worthwhile after many deletions.
-// In that case the node reports the unused space, divided among the vbuckets in proportion to their
-// sizes, and the first COMPACT_DB compacts the whole file.
+// per bucket and reuses free space, so compaction is only worthwhile after many deletions.
+//
+// When the file is worth compacting, the node's statistics divide the file's unused space among the
+// vbuckets, in proportion to their sizes. The first COMPACT_DB, for any vbucket, then compacts the
+// whole file.
 
 // compactExtras is the length of COMPACT_DB's extras: two purge limits, a flag for dropping
 // tombstones, the vbucket, and padding.
@@ -511,7 +519,8 @@ func (c *conn) compact(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return nil
 }
 
-// compactionDone returns a channel that is closed when the file no longer has too much
+// compactionDone asks the flusher to compact the file, and returns a channel that is closed when
+// the flusher has dealt with the request. The flusher skips the compaction if the file has little
 // unused space.
 func (fl *flusher) compactionDone() <-chan struct{} {
 	fl.mu.Lock()

@@ -38,13 +38,15 @@ type item struct {
 	// durability level of a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
-	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does
-	// neither.
+	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does neither.
 	//
-	// since tells a rollback how far back the prepares and aborts go that this version has
-	// replaced. It is the first seqno of the unbroken sequence of prepares and aborts of the key
-	// that directly precedes this version, or 0 if there is none. A replica whose snapshot may have
-	// omitted them stores the lowest seqno that they could have had.
+	// since is the seqno of the oldest prepare or abort marker that this version has replaced,
+	// directly or through later ones, or 0 if there is none. For example, if a key was prepared at
+	// seqno 5, aborted at 6, prepared at 7 and committed at 8, this field of the document is 5. A
+	// rollback uses this to detect that it would have to restore one of those items.
+	//
+	// A replica may never receive the replaced items, because a snapshot can leave them out. It then
+	// stores the lowest seqno that they could have had.
 	prior, since uint64
 }
 
@@ -58,12 +60,14 @@ const (
 	prepared
 	// aborted marks an aborted durable write.
 	aborted
-	// gap is a seqno without data. Streams send gaps, but vbuckets never store them.
+	// gap is a placeholder for an item that a stream has filtered out. It only carries the seqno, and
+	// is sent as SEQNO_ADVANCED. Vbuckets never store items of this kind.
 	gap
 )
 
-// follows records in it.since that the item supersedes old, which is a prepare or abort marker of
-// the same key. If old itself superseded earlier ones, the item keeps the seqno of the first.
+// follows records that the item replaces old, a prepare or abort marker of the same key. It sets
+// the item's since field to the seqno of old. If old has itself replaced earlier prepares or abort
+// markers, it uses the seqno of the earliest one instead.
 func (it *item) follows(old *item) {
 	it.since = old.seqno
 	if old.since != 0 {
@@ -91,27 +95,30 @@ func (it *item) size() int64 { return itemSize(len(it.key), len(it.value)) }
 
 func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 
-// itemLog holds the items of a vbucket, ordered by seqno: for each key, the newest version, and the
-// prepare or abort marker of its last durable write. Newer items replace older ones, so a stream
-// from any seqno sees each of these at most once.
+// itemLog holds the items of a vbucket, ordered by seqno. It has at most two items for each key:
+// the newest version of the document, and the prepare or abort marker of the key's last durable
+// write. Newer items replace older ones, so reading the log from any seqno yields each of these at
+// most once.
 //
-// A node may have millions of items, so the log does not store them as structs. It encodes each
-// item as an entry that is only a few bytes larger than its key and value, and packs the entries
-// into large blocks, which contain no pointers for the garbage collector to follow. A replaced
-// entry becomes a gap. The log is compacted when gaps make up a third of it.
+// A node may have millions of items, so the log doesn't store them as structs. It encodes each item
+// as an [entry], which is only a few bytes larger than its key and value. The entries are packed
+// into large blocks, which contain no pointers for the garbage collector to follow. When an item is
+// replaced, its entry stays in the block as dead space, called a gap. The log is compacted when
+// gaps make up a third of it.
 //
-// Entries never change and are never overwritten: a caller may read one without the vbucket's lock.
+// The bytes of an entry are never changed or reused, so a caller may read them without holding the
+// vbucket's lock.
 type itemLog struct {
 	blocks [][]byte
-	// index finds documents by key. It is a hash table with open addressing, at most seven eighths
-	// full. used is the number of its slots in use.
+	// index is a hash table that maps each document's key to its entry. It uses open addressing, and
+	// is at most seven eighths full. The field after it counts the occupied slots.
 	//
-	// Prepares and abort markers are rare, and are not in index. The map marks finds them by key.
+	// Prepares and abort markers are rare, so they are kept in an ordinary map instead: marks.
 	index []address
 	used  int
 	marks map[string]address
-	// written is the total size of all entries, in bytes. gaps is the size of those that have been
-	// replaced.
+	// written is the total size of all entries in the blocks, in bytes. gaps is the part of that
+	// which is dead space, because the entries have been replaced or removed.
 	written, gaps int
 
 	// tally counts all items, and documents counts the live documents, excluding deletions. size is
@@ -124,9 +131,12 @@ type itemLog struct {
 	tombstones int
 }
 
-// address locates an entry. The lowest 32 bits are the entry's end offset in its block, and the
-// next 20 bits are the block's number. In the index, the highest 12 bits come from the key's hash,
-// so that a lookup rarely has to compare other keys. No entry has address 0.
+// address is the position of an entry in an [itemLog]. No entry has address 0. From the lowest bit
+// up, an address consists of:
+//   - 32 bits: the offset at which the entry ends in its block.
+//   - 20 bits: the block's number.
+//   - 12 bits: part of the key's hash, only in addresses that are stored in the index. These bits
+//     let a lookup skip most other keys without comparing them.
 type address uint64
 
 const (
@@ -166,7 +176,8 @@ func (l *itemLog) lookup(key string) (it item, ok bool) {
 	return l.at(l.index[at]).itemOf(key), true
 }
 
-// mark returns the prepare or abort marker of key, or nil.
+// mark returns the item that an undecided or aborted durable write has left for key: its prepare or
+// its abort marker. It returns nil if there is neither.
 func (l *itemLog) mark(key string) *item {
 	a := l.marks[key]
 	if a == 0 {
@@ -196,7 +207,8 @@ func (l *itemLog) unmark(key string) {
 	delete(l.marks, key)
 }
 
-// keep compacts the log: it removes all gaps, and the items for which wanted returns false.
+// keep rebuilds the log with only the items for which the given function returns true. This also
+// frees the space of replaced entries.
 func (l *itemLog) keep(wanted func(entry) bool) {
 	entries := l.since(nil, 0)
 	*l = itemLog{index: make([]address, len(l.index))}
@@ -289,7 +301,8 @@ func (l *itemLog) room(n int) *[]byte {
 	return &l.blocks[last]
 }
 
-// enter indexes the last entry of the last block under its key.
+// enter registers the entry that has just been appended to the log. It indexes the entry under key,
+// removes the entry that it replaces, and updates the log's counts and sizes.
 func (l *itemLog) enter(key string) {
 	number := len(l.blocks) - 1
 	end := len(l.blocks[number])
@@ -314,7 +327,8 @@ func (l *itemLog) enter(key string) {
 	l.account(e, 1)
 }
 
-// remove turns the entry at a into a gap.
+// remove marks the entry at address a as no longer in use, and updates the log's counts and sizes.
+// The entry's space is freed when the log is next compacted.
 func (l *itemLog) remove(a address) {
 	if a == 0 {
 		return
@@ -370,9 +384,14 @@ func (l *itemLog) reindex(size int) {
 	}
 }
 
-// entry is an encoded item in a log: shape, datatype, length of the key, CAS, key, seqno, revision,
-// optional fields according to the shape, value. In its block, an entry is preceded by a byte that
-// says whether it is in use, and followed by its length, so that the log can be read backwards.
+// entry is an item as it is encoded in an [itemLog]. It consists of, in order:
+//   - the shape, a byte with the item's kind and flags;
+//   - the datatype, key length, CAS, key, seqno and revision;
+//   - the optional fields that the shape announces;
+//   - the value.
+//
+// Within its block, each entry is preceded by a byte that says whether it is still in use. It is
+// followed by its length, so that the log can be read backwards.
 type entry []byte
 
 const (
@@ -381,7 +400,8 @@ const (
 )
 
 const (
-	// entryFrame is the size of an entry's framing in its block.
+	// entryFrame is the number of bytes that surround an entry in its block: the in-use byte before
+	// it, and the length after it.
 	entryFrame = 1 + 4
 	// entryKey is where the key starts.
 	entryKey = 1 + 1 + 1 + 8
@@ -511,16 +531,18 @@ func endEntry(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, uint32(len(b)-start+4))
 }
 
-// entryBefore returns the entry whose framing ends at offset end of block, and the offset at which
-// that framing starts.
+// entryBefore steps backwards through a block. Given the offset just past an entry's trailing
+// length field, it returns that entry and the offset of its leading in-use byte. That is also the
+// offset at which the previous entry ends.
 func entryBefore(block []byte, end int) (e entry, start int) {
 	start = end - int(binary.LittleEndian.Uint32(block[end-4:]))
 	return entry(block[start+1 : end-4 : end-4]), start
 }
 
-// The layout of an item on disk: flags, datatype, CAS, seqno, revision, client's flags, expiry,
-// delete time, value. In items of durable writes, the value is preceded by the durability level and
-// the seqnos of the preceding versions.
+// These are the sizes of the fixed parts of an item on disk. Every item has the itemFixed part:
+// internal flags, datatype, CAS, seqno, revision, the client's flags, expiry and delete time. An
+// item that belongs to a durable write continues with the durableFixed part: the durability level,
+// and the seqnos in the item's prior and since fields. The value comes last.
 const (
 	itemFixed    = 1 + 1 + 8 + 8 + 8 + 4 + 4 + 4
 	durableFixed = 1 + 8 + 8

@@ -47,8 +47,9 @@ func (o *Options) offers(mechanism string) bool {
 // its AUTH and its next SASL message.
 type login struct {
 	mechanism string
-	// steps holds one conversation for each valid password. The conversations share a salt and
-	// nonce, so to the client they look like one.
+	// steps holds the server's side of the SCRAM exchange. A user may have several valid passwords,
+	// and we don't know which one the client will use, so there is one conversation for each. They
+	// share a salt and nonce, so the client sees only one.
 	steps []*scram.ServerConversation
 	// user is the name of the user who is logging in. It is empty if the client uses the node's own
 	// account, [Options].User.
@@ -74,7 +75,8 @@ func (c *conn) saslAuth(f mcbp.Frame) *mcbp.Packet {
 	return c.authScram(name, f)
 }
 
-// authPlain reads authorization identity, user and password, separated by NUL.
+// authPlain performs a SASL PLAIN login. The request's value holds an authorization identity, a
+// user name and a password, separated by NUL bytes.
 func (c *conn) authPlain(f mcbp.Frame) *mcbp.Packet {
 	parts := bytes.Split(f.Value(), []byte{0})
 	if len(parts) != 3 {
@@ -147,8 +149,9 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	return c.refuseLogin(f)
 }
 
-// letIn marks the connection as logged in. It queues answer before it starts the announcements of
-// cluster configurations, so that the answer arrives first.
+// letIn completes a successful login. It marks the connection as logged in, queues the given
+// answer, and then starts pushing cluster configurations to the client. It queues the answer
+// itself, and returns nil, so that no configuration can overtake the answer.
 func (c *conn) letIn(user string, answer *mcbp.Packet) *mcbp.Packet {
 	c.authenticated, c.user = true, user
 	c.reply(answer)
@@ -177,18 +180,21 @@ var scramMechanisms = []scramMechanism{
 	{"SCRAM-SHA1", sha1.New, scram.SHA1},
 }
 
-// scramAccount is the node's account in the form that one mechanism needs.
+// scramAccount holds the credentials of the node's own account, [Options].User, for one SCRAM
+// mechanism.
 //
-// A client must not be able to detect that a user name is unknown. An unknown name therefore gets a
-// salt that is derived from the name, so that repeated attempts see the same salt. It also gets the
-// real account's keys, so that the login takes the same work. The client's proof is then rejected.
+// It also handles unknown user names, because a client must not be able to tell that a name is
+// unknown. Such a login proceeds as usual, and only fails at the last step, when the client's proof
+// is rejected. Its salt is derived from the name, so that repeated attempts see the same salt. It
+// uses the real account's keys, so that it takes as much work as a real login.
 type scramAccount struct {
 	mechanism  scramMechanism
 	iterations int
 	user       string
-	// open means that the node has no account.
+	// open means that the node has no user accounts, and so requires no login.
 	open bool
-	// saltKey is random and known to the node only, so that real and made-up salts look alike.
+	// saltKey is the secret from which salts are derived, for the real user name and for unknown
+	// names alike. It is random, so a client can't tell from a salt whether the user exists.
 	saltKey []byte
 	// keys are derived on first use.
 	keys func() (scram.StoredCredentials, error)
@@ -223,8 +229,8 @@ func (a *scramAccount) salt(name string) []byte {
 	return mac.Sum(nil)[:scramSaltLen]
 }
 
-// derive computes the account's keys (RFC 5802 §3). Names and passwords are used as
-// they are, as in engines.
+// derive computes the account's SCRAM keys from its password (RFC 5802 §3). As in real engines,
+// names and passwords are not normalised first.
 func (a *scramAccount) derive(password string) (scram.StoredCredentials, error) {
 	salt, newHash := a.salt(a.user), a.mechanism.newHash
 	salted, err := pbkdf2.Key(newHash, password, salt, a.iterations, newHash().Size())

@@ -24,7 +24,8 @@ type Node struct {
 	listener net.Listener
 	// config is the cluster configuration for connections without a bucket.
 	config atomic.Pointer[clusterConfig]
-	// scram has the account's data for each SCRAM mechanism.
+	// scram holds the credentials of the node's own account, [Options].User, keyed by SCRAM
+	// mechanism.
 	scram map[string]*scramAccount
 	// hashes and rights hold the password hashes and the privileges of all users other than the
 	// node's own account, by user name.
@@ -33,13 +34,14 @@ type Node struct {
 	// disk is nil if the node has no directory. limiter limits the disk's speed.
 	disk    *disk.Dir
 	limiter *rateLimiter
-	// aux is a semaphore that holds a token for each busy AuxIO thread.
+	// aux is a semaphore that imitates an engine's small pool of auxiliary I/O (AuxIO) threads, on
+	// which file snapshots are served and downloaded. It holds a token for each busy thread.
 	aux chan struct{}
 	// gone is closed by Close, to stop the accept loop.
 	//
-	// halted is closed whenever the node goes down, and wg tracks the goroutines that must then
-	// exit. Each restart replaces halted with a new channel, after those goroutines have exited. So
-	// they may read the field without a lock, but no other goroutine may.
+	// halted is closed whenever the node goes down. That stops the goroutines that wg tracks. A
+	// restart replaces the channel, but only after they have all exited. Those goroutines may
+	// therefore read the field without a lock, but no others may.
 	gone      chan struct{}
 	accepting sync.WaitGroup
 	halted    chan struct{}
@@ -57,11 +59,12 @@ type Node struct {
 	upSince time.Time
 	buckets map[string]*bucket
 	conns   map[*conn]struct{}
-	// configOnly are the buckets of which the node only has the map.
+	// configOnly holds the buckets for which this node stores no data, and only serves the cluster
+	// configuration.
 	configOnly map[string]*bucket
-	// unreadable are the bucket files that cannot be opened, with the reasons.
+	// unreadable maps the path of each bucket file that couldn't be opened to the error.
 	unreadable map[string]error
-	// managed are the names of buckets being created or deleted.
+	// managed holds the names of the buckets that are currently being created or deleted.
 	managed map[string]bool
 	// handedOver holds the names of the standalone buckets that a cluster manager has taken over
 	// since the node was started.
@@ -367,8 +370,8 @@ func (n *Node) forget(c *conn) {
 // tick is the timer resolution for NOOPs, buffer acknowledgements and idle timeouts.
 const tick = 50 * time.Millisecond
 
-// housekeep runs all periodic work until done is closed. paged counts as the time of the expiry
-// pager's previous run, so the first run is one ExpiryInterval after it.
+// housekeep runs the node's periodic work until done is closed. The expiry pager first runs one
+// ExpiryInterval after the given time.
 func (n *Node) housekeep(done <-chan struct{}, paged time.Time) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -487,7 +490,8 @@ func (n *Node) isClosed() bool {
 	return n.closed
 }
 
-// takeDown stops everything but the listener. The caller holds life.
+// takeDown shuts the node down, but leaves its listener open. If flush is set, unwritten changes
+// are first written to disk; otherwise they are lost. The caller holds n.life.
 func (n *Node) takeDown(flush bool) error {
 	n.mu.Lock()
 	if n.down {
@@ -549,8 +553,9 @@ func (n *Node) bringUp() error {
 	return nil
 }
 
-// findBuckets opens every bucket on disk, unless they are opened on demand. A damaged file does not
-// keep the others from being opened; unreadable has the reason for each.
+// findBuckets opens every bucket file in the node's directory, unless [Options].BucketsOnDemand is
+// set. A damaged file doesn't keep the others from being opened. Its error is returned in the
+// second map, under the file's path.
 func (n *Node) findBuckets() (buckets map[string]*bucket, unreadable map[string]error, err error) {
 	buckets, unreadable = map[string]*bucket{}, map[string]error{}
 	if n.disk == nil {
@@ -624,9 +629,12 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	return b, nil
 }
 
-// reopen opens the existing on-disk bucket with the same name as created, or returns nil if there
-// is none. The bucket keeps its stored number of vbuckets, but created determines whether clients
-// are admitted.
+// reopen handles the creation of a bucket that already exists on disk. Its argument is the new,
+// empty bucket that the request describes. reopen opens the bucket of the same name on disk
+// instead, or returns nil if there is none.
+//
+// The opened bucket keeps its stored number of vbuckets. It takes other settings from the new
+// bucket, including whether traffic is enabled.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
 		return nil, nil
@@ -655,19 +663,20 @@ type storedSettings struct {
 	Name     string `json:"name"`
 	VBuckets int    `json:"vbuckets"`
 	Quota    int64  `json:"quota"`
-	// Traffic means that clients are admitted without ENABLE_TRAFFIC.
+	// Traffic means that the bucket starts with traffic enabled, without waiting for ENABLE_TRAFFIC.
 	Traffic bool `json:"traffic"`
-	// Alone is the bucket's UUID while the node serves it without a cluster manager. BeganAlone
-	// means that the bucket was created standalone, and stays true after a manager has taken it
-	// over.
+	// Alone and BeganAlone are for standalone buckets, which the node serves without a cluster
+	// manager. Alone is the UUID of such a bucket, and is cleared when a manager takes the bucket
+	// over. BeganAlone means that the bucket was created standalone, and stays true after that.
 	Alone      string `json:"alone,omitempty"`
 	BeganAlone bool   `json:"began_alone,omitempty"`
 	documentSettings
 	storedParameters
 }
 
-// createFile creates a new bucket's file unless it is ephemeral, and starts flushing to it. If
-// there is a damaged file of that name, an operator has to move it away first.
+// createFile creates the file for a new bucket, and starts the bucket's flusher. It does nothing if
+// the bucket is ephemeral or the node has no directory. It fails if a damaged file of the same name
+// exists, until an operator moves that file away.
 func (b *bucket) createFile() error {
 	d := b.node.disk
 	if d == nil || b.ephemeral {
@@ -766,8 +775,8 @@ func (n *Node) pause() (resume func()) {
 // Resume ends a pause, whoever started it. If the node is not paused, it does nothing.
 func (n *Node) Resume() { n.resume(nil) }
 
-// resume ends a pause. Each pause has its own channel, n.gate.shut. If a channel is passed, resume
-// only ends the pause with that channel. If nil is passed, it ends whichever pause is in effect.
+// resume ends a pause. Each pause is identified by its own channel, n.gate.shut. Pass that channel
+// to end only that pause, and never a later one. Pass nil to end whichever pause is in effect.
 func (n *Node) resume(one chan struct{}) {
 	n.gate.mu.Lock()
 	defer n.gate.mu.Unlock()

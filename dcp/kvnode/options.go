@@ -13,9 +13,11 @@ import (
 	"time"
 )
 
-// Options describe a node. Only Name is required. Formatting, logging or encoding Options never
-// shows the password. The exception is an Options value in an unexported struct field, because
-// package fmt calls no methods on such fields.
+// Options describe a node. Only Name is required.
+//
+// The password is hidden when Options are formatted, logged or encoded. But it does appear if you
+// print a struct that holds the Options in an unexported field, because package fmt calls no
+// methods on such fields.
 type Options struct {
 	// Name is the node's name in topologies, logs and fault records.
 	Name string
@@ -89,10 +91,11 @@ type Options struct {
 	// not a crash of the machine.
 	DiskNoSync bool
 
-	// AbortsWrongWrites reproduces a bug of engine 8.0.1. When a vbucket gets a topology without a
-	// majority, the node aborts its oldest durable writes instead of those that clients wait for.
-	// The oldest writes may have been inherited from a previous active, which has already
-	// acknowledged them to clients.
+	// AbortsWrongWrites reproduces a bug of engine 8.0.1. When a new topology leaves a vbucket
+	// without a majority, the node should abort the durable writes that clients are waiting for. With
+	// this option, it aborts the same number of writes, but picks the oldest undecided ones. Those
+	// may be inherited from a previous active, which has already told their clients that they
+	// succeeded.
 	AbortsWrongWrites bool
 
 	// PersistenceTimeout limits how long a SEQNO_PERSISTENCE waits before it gets a temporary
@@ -232,7 +235,7 @@ func (v Version) String() string {
 // server is the answer to VERSION. Clients expect three numbers and a build.
 func (v Version) server() string { return v.String() + ".0-0000-shearpin" }
 
-// choose returns in72 or in80, depending on v.
+// choose returns its first argument for [Version72], and its second for [Version80].
 func (v Version) choose(in72, in80 string) string {
 	if v == Version72 {
 		return in72
@@ -245,8 +248,9 @@ func (v Version) noSuchConnection() string {
 	return v.choose("does_not_exist", "connection_does_not_exist")
 }
 
-// isValidDeleteValue reports whether value is a valid body for DELETE_BUCKET. The body specifies
-// whether to wait for clients, which this node never does.
+// isValidDeleteValue reports whether value is a valid body for DELETE_BUCKET in this engine
+// version. The body holds a "force" option, which tells an engine not to wait for the bucket's
+// clients. This node never waits, so it only checks the syntax.
 func (v Version) isValidDeleteValue(value []byte) bool {
 	if v == Version72 {
 		return len(value) == 0 || string(value) == "force=true" || string(value) == "force=false"

@@ -71,7 +71,7 @@ func (p parameter) appliesTo(b *bucket) bool {
 // parameterValues are a bucket's parameters. They are replaced as a whole, and never modified.
 type parameterValues struct {
 	given map[string]string
-	// The other fields are parsed from given, because every write needs them.
+	// The fields below cache parsed values from the map above, because every write needs them.
 	maxTTL        uint32
 	minDurability mcbp.DurabilityLevel
 	inflate, lww  bool
@@ -98,9 +98,11 @@ func (b *bucket) useParameters(given map[string]string) {
 	b.values.Store(p)
 }
 
-// saveParameters applies the given parameters and writes them to disk. They must be stored because,
-// unless [Options].BucketsOnDemand is set, a restarted node opens its buckets without a
-// CREATE_BUCKET that would supply the parameters again. The caller holds admin.
+// saveParameters applies the given parameters and stores them in the bucket's file. The caller
+// holds b.admin.
+//
+// A real engine gets the parameters again from CREATE_BUCKET after a restart. This node has to
+// store them, because it reopens its buckets by itself unless [Options].BucketsOnDemand is set.
 func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 	if b.flusher != nil {
 		if err := b.changeSettings(func(s *storedSettings) { s.storedParameters = storeParameters(given) }); err != nil {
@@ -112,8 +114,9 @@ func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// storedParameters are the parameters in a bucket's file. Releases before 0.8 only read and write
-// MaxTTL and Inflate.
+// storedParameters is the form in which a bucket's parameters are stored in its file. MaxTTL and
+// Inflate repeat two of the entries in Parameters, for compatibility with releases before 0.8,
+// which know only those two fields.
 type storedParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"`
 	MaxTTL     int64             `json:"max_ttl,omitempty"`
@@ -140,8 +143,8 @@ func withParameter(given map[string]string, key, value string) map[string]string
 	return next
 }
 
-// setParam answers SET_PARAM. A changed quota lasts until the next restart, and any other change
-// until the next CREATE_BUCKET.
+// setParam answers SET_PARAM. A new quota is not stored on disk, so it only lasts until the node
+// restarts. Any other parameter is stored, and lasts until a CREATE_BUCKET supplies new parameters.
 func (c *conn) setParam(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	const flush = 1 // the category
 	if f.ExtrasLen() != 4 || binary.BigEndian.Uint32(f.Extras()) != flush {

@@ -27,7 +27,8 @@ type header struct {
 	SnapStart uint64 `json:"snap_start"`
 	SnapEnd   uint64 `json:"snap_end"`
 	LastCAS   uint64 `json:"last_cas"`
-	// HighPrepared and HighCompleted are the progress of durable writes.
+	// HighPrepared and HighCompleted are the copy's high prepared seqno and high completed seqno; see
+	// [durability].
 	HighPrepared  uint64 `json:"high_prepared,omitempty"`
 	HighCompleted uint64 `json:"high_completed,omitempty"`
 	// Tally is used to detect missing items. It is absent from older files.
@@ -62,11 +63,13 @@ func (h header) Valid() bool {
 		h.SnapStart <= h.High && h.High <= h.SnapEnd && h.HighPrepared <= h.High && h.HighCompleted <= h.High
 }
 
-// afterRestart returns the header to use after a restart. After a clean stop nothing changes.
-// Otherwise an active copy may have lost documents that it had already sent to its peers, so its
-// new writes begin a new history: the failover log gets an entry for uuid, which starts at the end
-// of the last complete snapshot. A copy that is not active has no history of its own, and continues
-// its active's history from its current seqno.
+// afterRestart returns the header that a copy should use after the node has restarted. It differs
+// from h only for an active copy after a crash.
+//
+// Such a copy may have lost changes that it had already sent to its replicas, so its new writes
+// must begin a new history. The failover log gets an entry with the given UUID, starting at the end
+// of the last complete snapshot. A copy that isn't active needs no new entry: it simply resumes
+// streaming from its active.
 func (h header) afterRestart(clean bool, uuid uint64) header {
 	if clean || h.State != mcbp.VBucketActive {
 		return h
@@ -76,17 +79,20 @@ func (h header) afterRestart(clean bool, uuid uint64) header {
 	return h
 }
 
-// damage records why a copy's documents could not be read from disk. It stays in the copy's header
-// until the copy becomes active or is rolled back to receive documents again.
+// damage records why a copy's documents could not be read from disk. The record stays in the copy's
+// header until the copy is made active, or until it is rolled back, which happens when a stream
+// from another copy is about to refill it.
 type damage struct {
 	// File is the name of the file that still has the lost documents, in the node's directory.
 	File string `json:"file"`
 	Why  string `json:"why"`
 }
 
-// afterDamage returns the header for a copy that could not be read, built from the readable parts
-// of h. The copy gets a new history, identified by uuid, so that a stream from another copy starts
-// from scratch. Its old seqnos are not reused.
+// afterDamage returns the header for a copy whose documents could not be read. The receiver holds
+// whatever could be read of the old header.
+//
+// The new failover log has only the given UUID, which no other copy knows, so a stream from another
+// copy will start from scratch. The high seqno is kept, so that old seqnos are not reused.
 func (h header) afterDamage(d *damage, uuid uint64) header {
 	state := h.State
 	if state != mcbp.VBucketReplica {
@@ -160,11 +166,11 @@ type persistence struct {
 	// snapStart and snapEnd are the bounds of the snapshot that contains the newest seqno on disk.
 	// They have the same meaning as in a [header].
 	snapStart, snapEnd uint64
-	// fresh means that the next batch is the first of this copy, or the first since it was rolled
-	// back to nothing.
+	// fresh means that the next batch must first delete whatever the file holds for this vbucket. It
+	// is set for a new copy, and after a rollback to seqno 0.
 	fresh bool
-	// gone lists the keys that a batch has written to disk and a rollback has since removed.
-	// settled lists the keys of removed prepares that may still be on disk.
+	// gone and settled list what the next batch must delete from disk, mostly because of a rollback.
+	// gone holds the keys of documents. settled holds the keys of prepares and abort markers.
 	gone      []string
 	settled   []string
 	dropped   []uint32
@@ -179,8 +185,9 @@ func foundOnDisk(h header) persistence {
 	return persistence{persisted: h.High, captured: h.High, snapStart: h.SnapStart, snapEnd: h.SnapEnd}
 }
 
-// capture returns a batch with the changes since the previous batch: the items after p.captured,
-// oldest first, and the matching header.
+// capture builds the next batch to write to disk. The caller supplies the copy's current header,
+// and the items that no earlier batch has included, oldest first. capture adds the pending
+// deletions, and records that everything up to the header's high seqno is now in a batch.
 func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	b := batch{
 		vb: vb, fresh: p.fresh, empty: p.dropped, remove: p.gone, settle: p.settled, write: changes, header: h, rollbacks: p.rollbacks,
@@ -193,8 +200,9 @@ func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	return b
 }
 
-// recordCollectionDrop records that a collection was dropped. settings is the key of the event that
-// holds the collection's settings, which is removed too.
+// recordCollectionDrop makes the next batch delete a dropped collection's items from disk. The
+// collection's settings are stored as a system event, under the key given as the second argument.
+// The batch deletes that event too.
 func (p *persistence) recordCollectionDrop(collection uint32, settings string) {
 	p.dropped, p.gone = append(p.dropped, collection), append(p.gone, settings)
 }
@@ -222,9 +230,9 @@ func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.snapStart, p.snapEnd = min(p.snapStart, to), min(p.snapEnd, to)
 }
 
-// recordCommit records that batch b is on disk, and advances the persisted seqno to b's high seqno.
-// But if the copy was rolled back while b was being written, b's seqnos are no longer valid. The
-// persisted seqno then stays unchanged until the next batch.
+// recordCommit records that a batch has been written, and advances the persisted seqno to the
+// batch's high seqno. If the copy was rolled back while the batch was being written, the batch's
+// seqnos are no longer valid, so the persisted seqno is left unchanged until the next batch.
 func (p *persistence) recordCommit(b batch) {
 	if b.rollbacks == p.rollbacks {
 		p.persisted = b.header.High

@@ -62,14 +62,16 @@ func validOpen(open mcbp.Open) bool {
 const streamFlags = mcbp.StreamFlagTakeover | mcbp.StreamFlagDiskOnly | mcbp.StreamFlagToLatest | mcbp.StreamFlagActiveOnly |
 	mcbp.StreamFlagStrictVBUUID | mcbp.StreamFlagFromLatest | mcbp.StreamFlagIgnorePurged
 
-// link is what both ends of a replication share: the connection, and the calls to the interceptor.
+// link is embedded in both producer and consumer. It holds their connection, and has the methods
+// that pass their control frames through the node's [Interceptor].
 type link struct {
 	c    *conn
 	b    *bucket
 	name Connection
 	// collections means that keys start with a collection id.
 	collections bool
-	// outstanding is set by producers: the bytes sent but not acknowledged.
+	// outstanding counts, for flow control, the bytes that a producer has sent and its consumer has
+	// not yet acknowledged. It is nil in a consumer.
 	outstanding *atomic.Int64
 }
 
@@ -99,8 +101,9 @@ func (l *link) interceptReceived(vb uint16, f mcbp.Frame) (proceed bool, err err
 	return !act.Drop, nil
 }
 
-// send asks the interceptor about a control frame, and sends the frame if allowed. Callers only use
-// the End field of the result.
+// send sends a DCP control frame, unless the node's [Interceptor] drops it or closes the
+// connection. It carries out the interceptor's decision and returns it. Only the decision's End
+// field is left for the caller to act on.
 func (l *link) send(vb uint16, f mcbp.Frame) Action {
 	hooks := l.c.node.opts.Hooks
 	if hooks == nil {
@@ -128,8 +131,10 @@ func (l *link) respond(vb uint16, to mcbp.Frame, status mcbp.Status) {
 	l.send(vb, l.c.answer(to, status).Frame())
 }
 
-// producer is the sending end of a replication. Its reader goroutine answers requests, and its pump
-// goroutine sends the streams' messages. The two communicate through the ready list.
+// producer is the sending end of a replication. It uses two goroutines: the connection's reader
+// answers the consumer's requests, and the connection's writer (the pump) sends the messages of the
+// streams. A stream that has something to send is put on a [readyList], from which the pump takes
+// it.
 type producer struct {
 	link
 	// flags are the flags of the OPEN.
@@ -161,15 +166,18 @@ type producer struct {
 type producerSettings struct {
 	noop         bool
 	noopInterval time.Duration
-	// endOnClose sends a STREAM_END after the answer to a CLOSE_STREAM.
+	// endOnClose means that the producer sends a STREAM_END after it has answered a CLOSE_STREAM.
 	endOnClose bool
-	// syncWrites uses the V2 layout for snapshot markers and sends durable writes; consumerName is
-	// the consumer's name in topologies.
+	// syncWrites means that the producer sends the messages of durable writes, and uses the V2 layout
+	// for snapshot markers. consumerName is the name under which the consumer's node appears in
+	// replication topologies.
 	syncWrites   bool
 	consumerName string
-	// flatEvents sends changes of collections as FlatBuffers.
+	// flatEvents means that the producer encodes system events, which report changes to scopes and
+	// collections, as FlatBuffers.
 	flatEvents bool
-	// marker22 allows the newest layout for the markers of disk snapshots.
+	// marker22 means that the consumer accepts version 2.2 of the snapshot marker. The producer only
+	// uses that version for disk snapshots.
 	marker22 bool
 }
 
@@ -219,8 +227,9 @@ func (p *producer) handle(f mcbp.Frame) error {
 	return nil
 }
 
-// streamRequest answers STREAM_REQ. The new stream is marked as already queued until the answer is
-// in the outbox, so that it cannot send anything ahead of the answer.
+// streamRequest answers STREAM_REQ. No message of the new stream may overtake the answer. So the
+// stream starts out flagged as if it were already in the queue of streams to be served, which keeps
+// it from being added. It really joins the queue only after the answer is in the outbox.
 func (p *producer) streamRequest(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := p.interceptReceived(vb, f); !proceed {
@@ -468,8 +477,9 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// permissions lists the CONTROL settings that only permit optional behaviour, which this producer
-// never uses. It maps each setting to its valid values.
+// permissions lists the CONTROL settings that the producer accepts but ignores, with the valid
+// values of each. They only allow a producer to do something, such as to send snapshots out of
+// order, and this producer never does it.
 var permissions = map[string][]string{
 	"set_priority":                  {"high", "medium", "low"},
 	"backfill_order":                {"round-robin", "sequential"},

@@ -82,7 +82,8 @@ const (
 	// limits are needed because a scan keeps old versions of documents in memory.
 	scanLifetime = 180 * time.Second
 	maxScans     = 128
-	// scanFrame is how many bytes are gathered for one answer.
+	// scanFrame is how many bytes of scan results the node collects before it sends them as one
+	// response frame.
 	scanFrame = 8 << 10
 )
 
@@ -358,7 +359,8 @@ func (c *conn) continueScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return s.answer(f, status, part)
 }
 
-// valid reports whether the vbucket is still the one on which the scan was created.
+// valid reports whether the scan may continue. Its vbucket must still exist, be active, and have
+// the same UUID as when the scan was created.
 func (s *rangeScan) valid() bool {
 	s.vb.mu.Lock()
 	defer s.vb.mu.Unlock()

@@ -13,14 +13,16 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// command describes a request that the node supports. Its handler returns the answer, or nil if
-// there is none.
+// command describes how the node checks and handles the requests with one opcode. The handler
+// returns the answer to send, or nil if there is none.
 type command struct {
-	// layout is nil if the handler checks the header.
+	// layout says which request headers are valid for the command. If it is nil, the handler must
+	// check the header itself.
 	layout *layout
 	// early means that the command is allowed before login.
 	early bool
-	// Only one of these handlers is set. bucket handles requests to the selected bucket.
+	// Only one of these two handlers is set. A command that works on the connection's selected bucket
+	// has a bucket handler, and any other command has a node handler.
 	node   func(c *conn, f mcbp.Frame) *mcbp.Packet
 	bucket func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet
 }
@@ -285,8 +287,8 @@ const (
 
 func (p presence) allows(present bool) bool { return p == may || present == (p == must) }
 
-// storedTypes are the datatypes of documents that clients may send: only sub-document commands
-// change extended attributes.
+// storedTypes holds the datatype bits that a client may set in a plain write, such as SET or
+// APPEND. The xattr bit is not among them, because such writes can't supply extended attributes.
 const storedTypes = mcbp.DatatypeJSON | mcbp.DatatypeSnappy
 
 // allows checks the header of a request. It does not look at the body.
@@ -299,8 +301,8 @@ func (l *layout) allows(f mcbp.Frame) bool {
 		l.cas.allows(f.CAS() != 0) && f.Datatype()&^l.datatype == 0
 }
 
-// tooLong returns the status for a request whose body is longer than any command needs. It only
-// examines the header.
+// tooLong returns the status with which to refuse a request whose body was too long to be read into
+// memory. That is "invalid" if the header is wrong for the command anyway, and otherwise "too big".
 func (l *layout) tooLong(f mcbp.Frame) mcbp.Status {
 	if l != nil && !l.allows(f) {
 		return mcbp.StatusInvalid
@@ -375,9 +377,11 @@ func onlyLen(info mcbp.FrameInfo, n int) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// actFor checks whether the connection may carry out a request on behalf of user. The cluster
-// manager, whose name begins with an @, may name any user, which has no effect on the request.
-// Other users may only name themselves. A leading caret marks a user from an external directory.
+// actFor checks whether the logged-in user may send a request on behalf of the given user. The
+// cluster manager, recognised by a name that begins with "@", may name anyone; the request is then
+// handled as if it had named no one. Other users may only name themselves.
+//
+// A name that begins with "^" refers to a user in an external directory.
 func (c *conn) actFor(user string) mcbp.Status {
 	own := cmp.Or(c.user, c.node.opts.User)
 	switch {
@@ -423,8 +427,8 @@ func (s featureSet) list() (features []mcbp.Feature) {
 	return features
 }
 
-// offered is the set of HELLO features that the node accepts. It includes features such as extended
-// error codes, which make no difference to a client that does not use them.
+// offered is the set of features that the node agrees to if a client requests them in HELLO. Some
+// of them, such as extended error codes, change nothing unless the client makes use of them.
 var offered = func() (s featureSet) {
 	for _, f := range []mcbp.Feature{
 		mcbp.FeatureMutationSeqno,
@@ -591,9 +595,11 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 	return ""
 }
 
-// authorise reports whether the user has the privileges for a request, and sends a refusal if not.
-// If it returns an error, the connection is closed, as engines do for peers that have not
-// negotiated extended errors.
+// authorise reports whether the user has the privileges for a request. If not, it sends the client
+// a "no access" answer.
+//
+// A client that hasn't negotiated extended errors is disconnected instead, as in real engines. In
+// that case authorise returns an error, which makes the caller close the connection.
 func (c *conn) authorise(f mcbp.Frame) (bool, error) {
 	needed := ""
 	if lacked := c.node.opts.WithoutPrivileges; c.user != "" {

@@ -19,17 +19,22 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file manages the file snapshots of a bucket: it creates them, serves them to other nodes,
-// and loads them as copies. The node is as strict as engine 8.0, so that a manager that breaks one
-// of the engine's rules fails in tests. The node never releases a snapshot by itself, and reuses an
-// old one instead of creating or downloading a new one.
+// This file manages a bucket's file snapshots. A file snapshot holds the persisted data of one
+// vbucket, and is unrelated to DCP snapshots. The node creates such files, serves them to other
+// nodes, and builds new vbucket copies from downloaded ones.
+//
+// The node is as strict as engine 8.0, so that a manager that breaks one of the engine's rules
+// fails in tests. It never deletes a snapshot until it is told to release it. While a vbucket has a
+// snapshot, however old, the node reuses it instead of creating or downloading a new one.
 
-// auxThreads is the number of AuxIO threads, which equals an engine's smallest default. A download
-// occupies a thread until it ends, and serving or releasing a snapshot needs one briefly.
+// auxThreads is the size of the node's simulated pool of auxiliary I/O (AuxIO) threads. It is the
+// smallest size that a real engine uses by default. A download occupies a thread until it ends, and
+// serving or releasing a snapshot needs one briefly.
 const auxThreads = 2
 
-// snapshots is the state of a bucket's snapshots that is not on disk. A snapshot is a file and a
-// manifest in the bucket's folder.
+// snapshots holds the in-memory state of a bucket's file snapshots. The snapshots themselves are on
+// disk, in the bucket's snapshot folder. Each consists of a data file and a JSON manifest that
+// describes it.
 type snapshots struct {
 	// read is the total number of snapshot bytes that the bucket has downloaded from other nodes.
 	read atomic.Uint64
@@ -41,8 +46,8 @@ type snapshots struct {
 	// result is errRunning until the download ends.
 	downloads map[uint16]*error
 	// writing counts, for each vbucket, the downloads that are currently writing its snapshot file.
-	// That includes downloads that continue after a RELEASE_SNAPSHOT. While the count is above 0,
-	// the vbucket is treated as having no snapshot.
+	// There can be several, because RELEASE_SNAPSHOT doesn't stop a running download. While the count
+	// is above 0, the node acts as if the vbucket had no snapshot.
 	writing map[uint16]int
 }
 
@@ -71,8 +76,8 @@ type fragment struct {
 // maxFragment is the maximum number of bytes of a file in one answer.
 const maxFragment = 4 << 20
 
-// snapshotFile returns the path of vb's snapshot. The name ends in the format version, which is
-// unchanged since 0.4.
+// snapshotFile returns the path of the data file of vb's snapshot. The number at the end of the
+// name is the version of the file format, which hasn't changed since release 0.4.
 func (b *bucket) snapshotFile(vb uint16) string {
 	return filepath.Join(b.node.disk.Snapshots(b.name), fmt.Sprint(vb, ".kvnode.1"))
 }
@@ -86,7 +91,8 @@ func (b *bucket) snapshot(vb uint16) (m snapshotManifest, ok bool) {
 	return m, err == nil && b.snapshots.writing[vb] == 0 && json.Unmarshal(text, &m) == nil && len(m.Files) == 1
 }
 
-// storedSnapshots returns the vbuckets that have a manifest.
+// storedSnapshots returns the vbuckets for which the bucket's snapshot folder contains a snapshot
+// manifest.
 func (b *bucket) storedSnapshots() (vbs []uint16) {
 	entries, _ := os.ReadDir(b.node.disk.Snapshots(b.name)) // without the folder there are none
 	for _, entry := range entries {
@@ -98,8 +104,8 @@ func (b *bucket) storedSnapshots() (vbs []uint16) {
 	return vbs
 }
 
-// beginSnapshot stores a manifest and creates its file, in this order, so that no file is left
-// without a manifest.
+// beginSnapshot writes a snapshot's manifest, and then creates and returns its empty data file.
+// This order ensures that an interruption never leaves a data file without a manifest.
 func (b *bucket) beginSnapshot(m snapshotManifest) (*os.File, error) {
 	if err := os.MkdirAll(b.node.disk.Snapshots(b.name), 0o700); err != nil {
 		return nil, err
@@ -114,8 +120,9 @@ func (b *bucket) removeSnapshot(vb uint16) error {
 	return errors.Join(os.RemoveAll(b.snapshotFile(vb)), os.RemoveAll(b.manifestFile(vb)))
 }
 
-// onSnapshots wraps the handler of a snapshot command. If aux is set, the command waits for an
-// AuxIO thread.
+// onSnapshots wraps the handler of a command on file snapshots with the checks that all such
+// commands share. If aux is set, the command also waits for one of the node's simulated auxiliary
+// I/O threads, and occupies it while it runs.
 func onSnapshots(aux bool, handle func(*conn, *bucket, mcbp.Frame) *mcbp.Packet) func(*conn, *bucket, mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 		switch {
@@ -138,8 +145,9 @@ func onSnapshots(aux bool, handle func(*conn, *bucket, mcbp.Frame) *mcbp.Packet)
 	}
 }
 
-// prepareSnapshot answers PREPARE_SNAPSHOT. The snapshot contains the persisted data, without the
-// writes that are only in memory.
+// prepareSnapshot answers PREPARE_SNAPSHOT with the manifest of the vbucket's file snapshot, which
+// it creates unless one exists. A snapshot contains only persisted data, not the writes that are
+// still only in memory.
 func (c *conn) prepareSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	v := b.vb(f.VBucket())
 	if v == nil || v.stats().state != mcbp.VBucketActive {
@@ -227,7 +235,8 @@ func (c *conn) releaseSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
-// loadSnapshot answers a SET_VBUCKET with use_snapshot. It answers when the new copy is on disk.
+// loadSnapshot handles a SET_VBUCKET with the use_snapshot option, which creates the vbucket's copy
+// from a downloaded file snapshot. It doesn't answer until the new copy is on disk.
 func (c *conn) loadSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	status := b.markManaged()
 	if status == mcbp.StatusSuccess {
@@ -290,9 +299,10 @@ func readSnapshot(path string, vb uint16) (header, []*item, error) {
 // visibleVersion returns the newest version of a key, or nil if there is none that clients can see.
 // The caller holds mu.
 //
-// It hides the versions up to seqno unknownUpTo, to reproduce a quirk of real engines. With value
-// eviction, an engine assumes that all keys are in memory. The keys of a copy that it has loaded
-// from a file snapshot are only on disk, so it overlooks them until it restarts.
+// It hides the versions with seqnos up to v.unknownUpTo, to reproduce a quirk of real engines. With
+// value eviction, an engine assumes that all keys are in memory, and never looks for one on disk.
+// But when it builds a copy from a file snapshot, it doesn't load the keys. So it fails to find
+// those documents until it restarts.
 func (v *vbucket) visibleVersion(key string) *item {
 	if it := v.items.get(key); it != nil && it.seqno > v.unknownUpTo {
 		return it
@@ -300,7 +310,9 @@ func (v *vbucket) visibleVersion(key string) *item {
 	return nil
 }
 
-// snapshotStats wraps a stat group that only exists in engine versions that support snapshots.
+// snapshotStats wraps a stat group that reports on file snapshots. The wrapper runs the group with
+// snapshots.mu held. It refuses the request if the bucket has no file, or if the node imitates
+// engine 7.2, which has no file snapshots.
 func snapshotStats(group statGroup) statGroup {
 	return func(b *bucket, s stats, args []string) mcbp.Status {
 		if b.flusher == nil || b.node.opts.Version == Version72 {

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// stats adds one entry to the answer to a STAT.
+// stats is a callback that receives the results of a stat group, one key and value per call.
 type stats func(key, value string)
 
 // stats returns a function that sends each entry as a response to the STAT request f.
@@ -73,8 +73,8 @@ func statUUID(b *bucket, s stats, args []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// stat answers STAT: one answer per entry, then one without key and value. The request may have a
-// JSON filter, which has no effect here, because all connections belong to the same user.
+// stat answers STAT. It sends one response for each entry, and then a final one with neither key
+// nor value. The request may have a JSON filter, which this node ignores.
 func (c *conn) stat(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if len(f.Value()) != 0 && (f.Datatype() != mcbp.DatatypeJSON || !json.Valid(f.Value())) {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -125,9 +125,10 @@ func (b *bucket) parseVBucket(word string) (*vbucket, mcbp.Status) {
 
 func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
 
-// checkpoint describes a copy's open checkpoint. After a copy is read from disk, its first
-// checkpoint starts at its high seqno. If the copy was in the middle of a snapshot, the checkpoint
-// starts at the end of the last complete snapshot instead.
+// checkpoint imitates a copy's open checkpoint in a real engine, for use in statistics.
+//
+// When a copy is loaded from disk, its first checkpoint starts at the end of its last complete
+// snapshot. That is its high seqno, unless the copy was in the middle of receiving a snapshot.
 type checkpoint struct {
 	// closed counts the earlier checkpoints.
 	closed, start uint64
@@ -135,10 +136,12 @@ type checkpoint struct {
 
 func (c *checkpoint) beginAt(seqno uint64) { *c = checkpoint{closed: c.closed + 1, start: seqno} }
 
-// statCheckpoint implements the checkpoint stat group. It reports a single value, the seqno at
-// which a copy's open checkpoint starts. Closed checkpoints are left out, as a real engine drops
-// them once they are on disk. This node considers a checkpoint closed after [checkpointItems]
-// changes, and at some changes of collections.
+// statCheckpoint implements the "checkpoint" stat group. It reports a single value: the seqno at
+// which the copy's open checkpoint starts. It reports no closed checkpoints, because a real engine
+// drops those once they are on disk.
+//
+// This node has no real checkpoints. It pretends to start a new one every [checkpointItems] seqnos,
+// and at certain collection events.
 func statCheckpoint(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	c := v.checkpoint
@@ -162,7 +165,8 @@ type vbucketStats struct {
 	// end is the end seqno of the snapshot that the copy is receiving. If it is not receiving one,
 	// end equals the high seqno.
 	end uint64
-	// diskStart and diskEnd are the bounds of the snapshot that contains the newest seqno on disk.
+	// visible is the newest seqno that is not a prepare or abort. prepared and completed are the high
+	// prepared seqno and the high completed seqno.
 	diskStart, diskEnd uint64
 	// visible is the newest seqno that is not a prepare or abort.
 	visible, prepared, completed uint64
@@ -221,7 +225,8 @@ func statDetails(v *vbucket, s stats, prefix string) {
 	s.addUint(prefix+":max_visible_seqno", st.visible)
 }
 
-// statSeqnos reports every vbucket. It refuses a request for a single dead vbucket.
+// statSeqnos reports the seqnos of one vbucket, or of all if none is named. A dead vbucket is
+// included in the full list, but a request that names it is refused with NOT_MY_VBUCKET.
 func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) == 1 {
 		if v, _ := b.parseVBucket(args[0]); v != nil && v.stats().state == mcbp.VBucketDead {
@@ -279,8 +284,9 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// statTakeover reports how much a stream still has to send. The estimate is 0 only if
-// nothing is left.
+// statTakeover implements the "dcp-vbtakeover" stat group, which estimates how many items a
+// vbucket's stream on a given connection still has to send. The estimate is 0 only if nothing is
+// left.
 func statTakeover(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) < 1 || len(args) > 2 {
 		return mcbp.StatusInvalid
@@ -634,10 +640,13 @@ func (v *vbucket) nameOf(created collectionEvent) string {
 	return eventOf(&it).name
 }
 
-// statDigest is this node's own stat group, which real engines do not have: vb_N:high_seqno,
-// vb_N:snap_end, vb_N:uuid and vb_N:digest, all taken at one moment. Two copies with the same high
-// seqno and digest have the same live documents, with the same values, CAS, seqnos and flags. A
-// copy inside a snapshot, which ends at snap_end, cannot be compared.
+// statDigest implements the "vbucket-digest" stat group, which lets tests compare the copies of a
+// vbucket. Real engines don't have it. It reports vb_N:high_seqno, vb_N:snap_end, vb_N:uuid and
+// vb_N:digest, all read at the same moment.
+//
+// Two copies with the same high seqno and digest have the same live documents, with the same
+// values, CAS, seqnos and flags. A copy whose high_seqno is below its snap_end is still receiving a
+// snapshot, and can't be compared yet.
 func statDigest(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	entries := v.items.since(nil, 0)

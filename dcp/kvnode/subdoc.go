@@ -152,12 +152,14 @@ const (
 
 // subdocRequest is a sub-document command.
 type subdocRequest struct {
-	// single means that the request has one path, whose status becomes the status of the answer.
-	// changes means that the commands are mutations.
+	// single means that this is a single-path request rather than a multi-path one, so the status of
+	// its path becomes the status of the whole answer. changes means that the request is a mutation
+	// rather than a lookup.
 	single, changes bool
 
 	flags mcbp.SubdocFlags
-	// expiry is in seconds as in SET. userFlags replace those of the document, if given.
+	// expiry is the document's new expiry, encoded as for SET. userFlags holds the document's new
+	// flags, or is nil if the request has none.
 	expiry    uint32
 	userFlags *uint32
 	paths     []subdocPath
@@ -179,8 +181,9 @@ func (p *subdocPath) has(f mcbp.SubdocPathFlags) bool { return p.flags&f != 0 }
 type subdocRule struct {
 	flags         mcbp.SubdocPathFlags
 	documentFlags mcbp.SubdocFlags
-	// changes means that the command is a mutation; a request cannot mix mutations with lookups.
-	// value means that the command requires a value, which other commands must not have.
+	// changes means that the command is a mutation rather than a lookup. One request can't contain
+	// both kinds. If the value field is set, the command requires a value; otherwise it must not have
+	// one.
 	changes, value, pathMayBeEmpty bool
 }
 
@@ -194,8 +197,8 @@ const (
 	xattrMacro = mcbp.SubdocXattr | mcbp.SubdocExpandMacros
 )
 
-// subdocRules holds the rule for each command that a path can carry. GET, SET and DELETE apply to
-// the whole body.
+// subdocRules holds the rule for each command that may appear in a sub-document request. These
+// include plain GET, SET and DELETE, which have no path and apply to the document's whole body.
 var subdocRules = map[mcbp.Opcode]subdocRule{
 	mcbp.OpGet:            {documentFlags: lookupFlags, pathMayBeEmpty: true},
 	mcbp.OpSubdocGet:      {flags: xattrValue, documentFlags: lookupFlags},
@@ -252,8 +255,9 @@ func parseSubdoc(f mcbp.Frame, xattrs bool) (r *subdocRequest, status mcbp.Statu
 	return r, status
 }
 
-// parseExtras parses a request's extras: an expiry, the document's flags and the request's flags,
-// all of which are optional.
+// parseExtras parses the optional fields in a request's extras. In order, these are an expiry (4
+// bytes), flags to store with the document (4 bytes), and the request's sub-document flags (1
+// byte). The total length shows which of them are present.
 func (r *subdocRequest) parseExtras(x []byte) mcbp.Status {
 	if len(x)%4 == 1 {
 		r.flags = mcbp.SubdocFlags(x[len(x)-1])
@@ -273,7 +277,8 @@ func (r *subdocRequest) parseExtras(x []byte) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// parsePath parses a request with a single path, whose length and flags come first.
+// parsePath parses a single-path request. Its extras begin with the path's length and the path's
+// flags. Its value holds the path, followed by the command's value.
 func (r *subdocRequest) parsePath(f mcbp.Frame) mcbp.Status {
 	const fixed = 3
 	x, value := f.Extras(), f.Value()
@@ -406,7 +411,8 @@ func (p *subdocPath) attribute() string {
 	return p.path
 }
 
-// isVirtual reports whether the node computes the attribute when somebody reads it.
+// isVirtual reports whether the path refers to a virtual attribute, such as $document. The node
+// doesn't store these, but computes them on each read.
 func (p *subdocPath) isVirtual() bool { return strings.HasPrefix(p.path, "$") }
 
 // isXattrKey checks the key of an extended attribute. Punctuation at its beginning is reserved: an
@@ -441,7 +447,8 @@ type openDocument struct {
 	// field section is out of date. removed means that the document is to be deleted.
 	xattrsChanged, removed bool
 	macros                 []macro
-	// uuid and now are for virtual attributes.
+	// uuid is the vbucket's UUID, and now is the time of the request. Virtual attributes such as
+	// $document report them.
 	uuid uint64
 	now  time.Time
 }
@@ -455,8 +462,8 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	}
 	return &openDocument{
 		it: it, section: section, xattrs: subdoc.XattrObject(section), body: body, uuid: uuid, now: now,
-		// Check the body too: a document that was stored with the datatype that its client
-		// declared, as old ones were, may be JSON without having the flag.
+		// Don't rely on the datatype alone. Older releases stored whatever datatype the client
+		// declared, so a document may be JSON without having the JSON flag.
 		json: it.datatype&mcbp.DatatypeJSON != 0 || isJSON(body),
 	}, mcbp.StatusSuccess
 }
@@ -589,9 +596,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		// Until traffic is enabled, plain deletions are allowed but other changes are not. Real
-		// engines only count a sub-document change as a plain deletion if the document had extended
-		// attributes and its tombstone keeps none.
+		// While traffic is disabled, the bucket allows plain deletions but no other changes. Real
+		// engines treat a sub-document request as a plain deletion only if both of these hold: the
+		// document had extended attributes, and the request deletes it without leaving any.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
 		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)
@@ -612,8 +619,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 	return c.refuse(f, mcbp.StatusTemporaryFailure)
 }
 
-// begin opens the document to be changed. old is its newest version, which may be a
-// deletion, or nil.
+// begin returns the document that a sub-document mutation will work on. Its first argument is the
+// key's newest version, which may be a deletion or nil. Depending on the request's flags, begin
+// opens that version, starts a new empty document, or returns an error status.
 func (r *subdocRequest) begin(old *item, cas, uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	if old != nil && (!old.deleted || r.has(mcbp.SubdocAccessDeleted)) {
 		switch {
@@ -702,8 +710,8 @@ func (d *openDocument) change(p *subdocPath, r *subdocRequest) (result []byte, s
 
 func (d *openDocument) setBody(body []byte) { d.body, d.json = body, isJSON(body) }
 
-// answersDeleted reports whether the document was already deleted and request r does not revive it.
-// A successful change of such a document is answered with a special status,
+// answersDeleted reports whether request r changes a deleted document that stays deleted, because r
+// doesn't have the flag that revives it. If such a request succeeds, its status is
 // [mcbp.StatusSubdocSuccessDeleted].
 func (d *openDocument) answersDeleted(r *subdocRequest) bool {
 	return d.it.deleted && !r.has(mcbp.SubdocRevive)
@@ -893,7 +901,9 @@ type macro struct {
 	token []byte
 }
 
-// xattrValue is the value that a command puts into an extended attribute.
+// xattrValue returns the JSON that the command p stores in an extended attribute. Usually that is
+// the client's value as it is. A binary value is encoded as a base64 string. A macro is expanded,
+// or replaced with a placeholder if its value isn't known yet.
 func (d *openDocument) xattrValue(p *subdocPath, r *subdocRequest) ([]byte, mcbp.Status) {
 	switch value := string(p.value); {
 	case p.has(mcbp.SubdocBinary) && len(p.value) > 0:
@@ -919,9 +929,10 @@ func (d *openDocument) xattrValue(p *subdocPath, r *subdocRequest) ([]byte, mcbp
 	}
 }
 
-// reserve returns the placeholder that stands in for the named macro until its value is known. The
-// placeholder is a JSON string with length characters between the quotes, and occurs nowhere else
-// in the attributes or in the values of request r.
+// reserve returns a placeholder for the named macro, to be overwritten once the macro's value is
+// known. The placeholder is a JSON string of the given length, not counting the quotes. It is
+// chosen so that it occurs nowhere in the document's attributes or in the request's values, and so
+// can be found again by searching.
 func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte {
 	for _, m := range d.macros {
 		if m.name == name {
@@ -940,8 +951,9 @@ func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte
 	return m.token
 }
 
-// stamp replaces the macro placeholders in an item once its CAS and seqno are assigned. Engines
-// write the CAS in little-endian order.
+// stamp overwrites the macro placeholders in a new version with their real values. It is called
+// once the version's CAS and seqno have been assigned. As in real engines, the CAS is written with
+// its bytes reversed.
 func (d *openDocument) stamp(it *item) {
 	for _, m := range d.macros {
 		switch m.name {

@@ -8,16 +8,19 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno
-// that is streamed, counted and stored like a document, but kept separately and invisible to
-// readers. A commit turns it into the document, with a new seqno. An abort replaces it with an
-// abort marker, because every copy that has the prepare must learn of the abort, however long that
-// copy was disconnected. The next version of the key removes the marker.
+// Until a durable write is committed or aborted, it is stored as a prepare. A prepare has a seqno,
+// and is streamed, counted and persisted like a document, but readers can't see it.
+// durability_machine.go decides the outcome.
+//
+// A commit turns the prepare into the key's document, with a new seqno. An abort replaces the
+// prepare with an abort marker, which stays until the key's next version. The marker is needed
+// because every replica that has the prepare must learn of the abort, however long it has been
+// disconnected.
 
 // defaultDurabilityTimeout applies to durable writes without a timeout.
 const defaultDurabilityTimeout = 30 * time.Second
 
-// newDurability returns the state with which a new copy of a vbucket tracks its durable writes.
+// newDurability returns the initial durable-write state for a new vbucket copy in this bucket.
 func (b *bucket) newDurability() durability {
 	d := newDurability(b.member())
 	d.copies = b.DurableCopies
@@ -25,8 +28,8 @@ func (b *bucket) newDurability() durability {
 	return d
 }
 
-// syncWrite is a durable write that a client waits for. done is closed once the other
-// fields are set.
+// syncWrite lets a client's connection wait for the outcome of its durable write. The other fields
+// hold that outcome, and are valid once the done channel is closed.
 type syncWrite struct {
 	done   chan struct{}
 	status mcbp.Status
@@ -46,9 +49,9 @@ func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	return c.asked.durability, mcbp.StatusSuccess
 }
 
-// durabilityIn parses data as the durability requirement of the command op. If data has a valid
-// length but can't be parsed, the status is "invalid level" whichever part is wrong, as in real
-// engines.
+// durabilityIn parses the durability requirement in a request's framing extras, and checks that the
+// command op supports one. If the requirement has a valid length but invalid content, the status is
+// always "invalid level", as in real engines, even if the fault lies in the timeout.
 func durabilityIn(data []byte, op mcbp.Opcode) (*mcbp.Durability, mcbp.Status) {
 	d, err := mcbp.ParseDurability(data)
 	switch {
@@ -164,7 +167,8 @@ func (v *vbucket) isRecommitting(key string) bool {
 	return p != nil && v.writers[p.seqno] == nil
 }
 
-// hold stores a prepare or abort marker. The caller holds mu and has set the seqno.
+// hold stores the prepare of a durable write, or the marker of an aborted one. A prepare stored
+// this way never times out. The caller holds mu and has set the item's seqno.
 func (v *vbucket) hold(it *item) { v.holdUntil(it, time.Time{}) }
 
 func (v *vbucket) holdUntil(it *item, deadline time.Time) {
@@ -185,8 +189,9 @@ func (v *vbucket) holdUntil(it *item, deadline time.Time) {
 	}
 }
 
-// endPrepare removes old, which is either a prepare or the marker that an aborted prepare has left
-// behind. A prepare is also recorded as decided. The caller holds mu.
+// endPrepare removes a prepare, or the marker of an aborted one, from the copy's items. If the item
+// is a prepare, its write is also taken off the queue of undecided durable writes. The caller holds
+// mu.
 func (v *vbucket) endPrepare(old *item) {
 	v.items.unmark(old.key)
 	if old.kind == prepared {
@@ -300,9 +305,9 @@ func (n *Node) expireSyncWrites() {
 	}
 }
 
-// findVisible returns the seqno of the newest stored document or deletion, skipping prepares and
-// aborts. It is used to recompute v.visible. If the item at the high seqno is not stored, it
-// returns the high seqno. The caller holds mu.
+// findVisible recomputes v.visible: the seqno of the newest document or deletion, ignoring prepares
+// and aborts. If the copy has no item at its high seqno, it can't tell what kind of change that
+// was, and returns the high seqno. The caller holds mu.
 func (v *vbucket) findVisible() uint64 {
 	if v.items.newest() < v.high {
 		return v.high
@@ -368,12 +373,12 @@ func prepareOf(m mcbp.Prepare) *item {
 	return it
 }
 
-// omitsPreparesFrom returns the first seqno of the incoming snapshot if that snapshot may leave out
-// prepares, and otherwise 0.
+// omitsPreparesFrom returns the seqno from which prepares may be missing from the snapshot that the
+// copy is receiving. That is the snapshot's first seqno, or 0 if none can be missing. The caller
+// holds mu.
 //
-// If a durable write was both prepared and decided within a snapshot, the snapshot may contain only
-// the outcome, without the prepare. A committed write then looks like any other document. The
-// caller holds mu.
+// A prepare can be missing if its write was also committed or aborted within the same snapshot. The
+// producer may then send only the outcome, and a committed write looks like any other document.
 func (v *vbucket) omitsPreparesFrom() uint64 {
 	if v.snapCompleted <= v.snapStart {
 		return 0
@@ -399,7 +404,7 @@ func (c *consumer) handleCompletion(s *passiveStream, m mcbp.Completion) mcbp.St
 	p := v.pending(key)
 	switch {
 	case m.Opcode == mcbp.OpDCPAbort:
-		// Record the abort even if this copy has never received the prepare.
+		// Store an abort marker even if the prepare that it aborts never reached this copy.
 		v.hold(&item{kind: aborted, key: key, deleted: true, seqno: m.Seqno, prior: m.Prepared, since: v.omitsPreparesFrom()})
 	case p == nil || p.seqno != m.Prepared:
 		return mcbp.StatusKeyNotFound // cannot continue without the document
@@ -439,13 +444,13 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	return m.Append(b)
 }
 
-// hide removes from the queued snapshot the items that the consumer must not get: those of
-// collections that it didn't request, and durable writes if it doesn't support them. It returns the
-// seqno at which the snapshot now ends.
+// hide filters the snapshot that is queued for sending, and returns the seqno at which it now ends.
+// It removes the items of collections that the consumer didn't request. It also removes prepares
+// and aborts if the consumer doesn't support durable writes.
 //
-// If the snapshot's last item is removed, the consumer would never see the snapshot's end. A
-// consumer that supports collections is then told to advance to that item's seqno. For any other
-// consumer, the snapshot ends at the last remaining item.
+// If the last item is removed, the consumer would wait in vain for the snapshot's end seqno. So a
+// consumer that supports collections gets a SEQNO_ADVANCED in its place. For any other consumer,
+// the snapshot is shortened to end at the last remaining item.
 func (s *activeStream) hide(end uint64) uint64 {
 	n := len(s.queue)
 	if n == 0 {

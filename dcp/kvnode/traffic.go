@@ -3,10 +3,9 @@ package kvnode
 import "github.com/shearpin/shearpin/dcp/mcbp"
 
 // Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC, a bucket is in degraded mode. As in real
-// engines, that mode doesn't keep clients out: the only commands that it refuses are those that
-// store a value. Clients can still read, lock, touch and delete existing documents, and documents
-// still expire. So a degraded bucket can still change, because each touch, deletion and expiry
-// takes a new seqno.
+// engines, that mode only refuses the commands that store a value. Clients can still read, lock,
+// touch and delete existing documents, and documents still expire. Each touch, deletion and expiry
+// takes a new seqno, so disabling traffic doesn't stop a bucket's seqnos from rising.
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if f.Opcode() == mcbp.OpEnableTraffic && b.refusesAdmission() {
@@ -22,9 +21,11 @@ func (b *bucket) isDegraded() bool { return !b.traffic.Load() }
 func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
 
 // keepsFile reports whether DELETE_BUCKET should only unload the bucket, and leave its file on
-// disk. Real engines always leave the files. This node only leaves the file if the bucket has
-// vbuckets and its warm-up couldn't save their states. Such a bucket refuses ENABLE_TRAFFIC until
-// it has been loaded from that file again.
+// disk. Real engines always leave the files, but this node normally deletes the file.
+//
+// The exception is a bucket whose warm-up failed to write its vbuckets' states to disk. Such a
+// bucket refuses ENABLE_TRAFFIC until it has been unloaded and loaded again, so its file must
+// survive the DELETE_BUCKET.
 func (b *bucket) keepsFile() bool {
 	for range b.copies() {
 		return b.refusesAdmission()
@@ -32,12 +33,13 @@ func (b *bucket) keepsFile() bool {
 	return false
 }
 
-// shutsOut reports whether the bucket refuses op because it is waiting for a manager. That applies
-// to commands on documents, in a formerly standalone bucket that the node has loaded by itself.
+// shutsOut reports whether the bucket must refuse op until a manager enables its traffic. Only
+// commands on documents are refused.
 //
-// Such a bucket must not serve clients yet, because its vbuckets may have moved to other nodes
-// while this node was down. A real engine doesn't need this check, because it has no bucket until a
-// manager creates one.
+// This concerns a bucket that was created standalone and later taken over by a cluster manager.
+// After a restart, the node loads such a bucket by itself. But its vbuckets may have moved to other
+// nodes in the meantime, so it must not serve clients yet. A real engine needs no such check,
+// because it has no buckets until a manager creates them.
 func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
 		return false
@@ -46,8 +48,8 @@ func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	return privilege != ""
 }
 
-// tempFailIfDegraded replaces status with a temporary failure if the bucket's traffic is disabled
-// and the status might be premature. There are two such cases:
+// tempFailIfDegraded turns a status into a temporary failure if the bucket's traffic is disabled
+// and the status might only mean that the bucket isn't ready yet. That applies to two statuses:
 //   - "Key not found" in a bucket with value eviction, where a real engine may not have loaded the
 //     key yet.
 //   - "Not my vbucket" in an ephemeral bucket, which may not have been given its vbuckets yet.

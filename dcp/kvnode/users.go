@@ -212,8 +212,9 @@ func (c *conn) missingPrivilege(f mcbp.Frame) string {
 	return ""
 }
 
-// documentPrivileges returns the one or two privileges that real engines require for op. The result
-// second is empty if one privilege is enough. Both are empty if op is not a command on documents.
+// documentPrivileges returns the privileges that real engines require for op. Most commands need
+// only one, and the other result is then empty. Both results are empty if op is not a command on
+// documents.
 func documentPrivileges(op mcbp.Opcode) (first, second string) {
 	switch op {
 	case mcbp.OpGet, mcbp.OpGetK, mcbp.OpGetReplica, mcbp.OpGetMeta,

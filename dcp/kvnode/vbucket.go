@@ -23,12 +23,12 @@ type vbucket struct {
 	deleted  bool
 	topology []byte
 	log      failoverLog
-	// high is the newest seqno. lastCAS is the largest CAS that this copy has assigned or received.
-	// visible is the seqno of the newest document or deletion. Unlike high, it doesn't count
-	// prepares and aborts.
+	// high is the copy's high seqno. visible is the seqno of its newest document or deletion, which
+	// is lower if the latest changes are prepares or aborts. lastCAS is the largest CAS that this
+	// copy has assigned or received.
 	high, lastCAS, visible uint64
-	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
-	// new copy does not learn it from its producer.
+	// purged is the purge seqno: the seqno of the newest tombstone that this copy has purged. As in
+	// real engines, a new replica doesn't inherit the purge seqno of the copy that it is filled from.
 	purged uint64
 	// checkpoint imitates the checkpoint of a real engine. It is only used to report statistics.
 	checkpoint checkpoint
@@ -36,9 +36,10 @@ type vbucket struct {
 	// which the last complete snapshot ended. The current snapshot is complete once high reaches
 	// snapEnd.
 	snapStart, snapEnd uint64
-	// promotedAt is the high seqno at which the copy became active, and promotedFrom is the end of
-	// its last complete snapshot at that time. Until the copy gets another change, its header on
-	// disk gives promotedFrom as the start of the current snapshot, as in real engines.
+	// promotedAt is the copy's high seqno at the moment when it became active, and promotedFrom is
+	// the end of its last complete snapshot at that moment. They reproduce a detail of real engines:
+	// until the new active's first change, its header on disk still records promotedFrom as the start
+	// of the current snapshot.
 	promotedFrom, promotedAt uint64
 	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
 	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the
@@ -78,10 +79,12 @@ type vbucket struct {
 	// writes that clients are waiting for, keyed by the seqno of their prepares.
 	durability durability
 	writers    map[uint64]*syncWrite
-	// nonResident and unknownUpTo imitate a real engine whose copy was built from a file snapshot
-	// instead of by DCP. Such an engine doesn't have the snapshot's documents in memory.
-	// nonResident is the number of those documents, for statistics. With value eviction, documents
-	// up to the seqno unknownUpTo aren't even found: see [vbucket.visibleVersion].
+	// nonResident and unknownUpTo are set if the copy was built from a file snapshot instead of by
+	// DCP. A real engine then has the snapshot's documents only on disk, and these fields imitate the
+	// effects:
+	//   - nonResident is the number of those documents, for statistics.
+	//   - unknownUpTo is the snapshot's high seqno, if the bucket uses value eviction. Clients can't
+	//     find the documents up to that seqno; see [vbucket.visibleVersion].
 	nonResident int
 	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.
@@ -150,17 +153,17 @@ func (v *vbucket) snapshot() (start, end uint64) {
 	return v.snapStart, v.snapEnd
 }
 
-// setState changes the copy's state and topology. The argument transfer is true for a takeover, and
+// setState changes the copy's state and topology. The transfer flag is true for a takeover, and
 // false for a SET_VBUCKET. The caller holds mu.
 //
-// A copy that becomes active by a takeover keeps its failover log, so that the history continues
-// under the same UUID. A copy that becomes active in any other way starts a new branch, at the end
-// of its last complete snapshot. The branch can't start inside a partial snapshot, because there
-// the copy may lack older versions of keys. A peer that has those versions would wrongly be told
-// that the two copies agree.
+// Every change of state ends the outgoing streams. A copy that becomes active by a takeover keeps
+// its failover log, so that the history continues under the same UUID. A copy that becomes active
+// in any other way loses its incoming stream, and adds an entry to its failover log.
 //
-// Every change of state ends the outgoing streams. Becoming active also ends the incoming stream,
-// except in a takeover.
+// That entry starts at the end of the last complete snapshot, not at the high seqno. Snapshots are
+// deduplicated, so a copy that has received only part of one may lack changes below its high seqno.
+// If the entry started there, a peer that has those changes would wrongly be told that the two
+// copies agree.
 func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bool) {
 	from := v.state
 	v.state = state
@@ -233,14 +236,15 @@ func (v *vbucket) destroy() {
 	v.releaseWaiters()
 }
 
-// rollback rolls the copy back to seqno or earlier, and returns its new high seqno. The caller
-// holds mu.
+// rollback rolls the copy back to seqno if it can, and otherwise to 0. It returns the new high
+// seqno. The caller holds mu.
 //
-// The copy keeps only the newest version of each key, so all that rollback can do is remove the
-// items after seqno. That only restores the state at seqno if none of those items has replaced
-// anything: each must be the first version of its key, and must not commit or abort a prepare from
-// before. Otherwise the copy rolls back to 0, as a real engine does if it has no snapshot that is
-// old enough.
+// The copy keeps only the newest version of each key, so it can remove the items after seqno, but
+// can't bring back what they replaced. It therefore has to roll back to 0 in these cases, as a real
+// engine does if it has no snapshot that is old enough:
+//   - One of those items is not the first version of its key.
+//   - One of them has replaced a prepare or abort marker from seqno or earlier.
+//   - The copy has purged tombstones.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
 	if v.purged > 0 {
@@ -333,8 +337,12 @@ const maxTopology = 16 << 10
 // maxChain is the length of the longest chain: an active and three replicas.
 const maxChain = 4
 
-// isNoChain reports whether members cannot be a chain: it is empty or too long, has no active, or
-// has a member twice, which would then have two votes.
+// isNoChain reports whether a list of node names is invalid as a replication chain. A nil element
+// is a slot without a node. The list is invalid if:
+//   - it is empty or too long;
+//   - the first slot, which is the active's, has no node;
+//   - a name is empty;
+//   - a name occurs twice, which would give that node two votes on durable writes.
 func isNoChain(members []*string) bool {
 	if len(members) == 0 || len(members) > maxChain || members[0] == nil {
 		return true
@@ -378,12 +386,16 @@ func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// allVBSeqnos answers GET_ALL_VB_SEQNOS with the vbucket number and high seqno of each copy, in
-// ascending order. It lists the copies in the requested state, or by default all that are not dead.
+// allVBSeqnos answers GET_ALL_VB_SEQNOS with a vbucket number and a seqno for each copy, ordered by
+// vbucket. It lists the copies in the requested state, or by default all that are not dead.
 //
-// A client that has negotiated neither collections nor synchronous replication gets the seqno of
-// the newest document instead, because a stream would send it no other kind of item. If the request
-// names a collection, the seqno is that of the collection's newest item.
+// The seqno is normally the high seqno. But a client gets the last seqno that a stream would send
+// it:
+//   - If the request names a collection, that is the seqno of the collection's newest item.
+//   - If the client has negotiated neither collections nor synchronous replication, prepares and
+//     aborts don't count.
+//   - If the copy has collections but the client hasn't negotiated them, only the default
+//     collection counts.
 func (c *conn) allVBSeqnos(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var state mcbp.VBucketState
 	collection, one := uint32(0), false
@@ -547,7 +559,8 @@ func (l failoverLog) prune(seqno uint64) failoverLog {
 	return nil
 }
 
-// resumption holds the inputs that decide whether a consumer can continue where it stopped.
+// resumption holds what a producer needs to know to decide whether a STREAM_REQ can start at the
+// requested seqno, or whether the consumer must first roll back.
 type resumption struct {
 	request mcbp.StreamRequest
 	// consumerPurge is the purge seqno that the consumer claims to know; 0 if it sends none.

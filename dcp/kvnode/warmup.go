@@ -33,12 +33,13 @@ type warmup struct {
 	// in real engines, it takes precedence over the manifest on disk, which is only used if this
 	// field is nil.
 	manifest *manifest
-	// clean means that the node was last stopped cleanly. shortened is an error if the file's
-	// newest transaction is damaged, so that the newest writes may be missing. Otherwise it is nil.
+	// clean means that the node was last stopped cleanly. shortened is non-nil if the file's newest
+	// transaction is damaged, in which case the newest writes may be missing.
 	clean     bool
 	shortened error
-	// unsaved means that the warm-up couldn't write the copies' states to disk. As in engines, the
-	// bucket then refuses ENABLE_TRAFFIC until it is loaded again.
+	// unsaved means that a disk write failed when the warm-up tried to save the vbuckets' states. As
+	// in real engines, the bucket then refuses ENABLE_TRAFFIC until it has been unloaded and loaded
+	// again.
 	unsaved atomic.Bool
 
 	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is
@@ -72,9 +73,9 @@ func answeredWhileWarming(f mcbp.Frame) bool {
 	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup)
 }
 
-// refusalWhileWarming returns the status with which op is refused during warm-up. That is a
-// temporary failure, except for a few commands that engines answer as if the bucket had no
-// vbuckets.
+// refusalWhileWarming returns the status with which a bucket refuses op while it is warming up.
+// That is usually a temporary failure. For a few commands, real engines instead answer as if the
+// bucket had no vbuckets, and so does this node.
 func refusalWhileWarming(op mcbp.Opcode) mcbp.Status {
 	switch op {
 	case mcbp.OpGetLocked, mcbp.OpRangeScanCreate, mcbp.OpObserveSeqno:
@@ -231,7 +232,9 @@ func (b *bucket) loadOne(w *warmup, id uint16) bool {
 	return true
 }
 
-// damage records the read error err, and returns the damage record for the affected copy.
+// damage is called when a vbucket can't be read. It returns the record to put into that copy's
+// header: the cause of the error, and the name under which the damaged file will be kept. The first
+// call chooses that name.
 func (w *warmup) damage(err error) *damage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -442,14 +445,14 @@ func countItems(f *disk.File, ids []uint16) (items int64) {
 
 // This file handles buckets whose file is damaged.
 //
-// A copy with missing documents must never be mistaken for a complete one: a manager might make it
-// the active, and its replicas would roll back to match it. So if any part of a vbucket cannot be
-// read, the copy loses all of its documents and looks like one that was interrupted in its first
-// snapshot: it is not active, and only complete up to seqno 0. Managers refill such a copy from
-// another copy, or report that no other copy exists.
+// A copy with missing documents must never be mistaken for a complete one. A manager might make it
+// the active, and its replicas would then roll back to match it. So if any part of a vbucket can't
+// be read, the node discards all of that copy's documents. It makes the copy look like one whose
+// first backfill was interrupted: it is not active, and its last complete snapshot ends at seqno 0.
+// A manager refills such a copy from another one, or reports that no other copy exists.
 //
-// All that could be read goes to a new file. The damaged one is kept, and never deleted, in case
-// somebody wants to rescue documents from it.
+// The readable vbuckets are written to a new file. The damaged file is kept under another name, and
+// never deleted, in case somebody wants to rescue documents from it.
 
 // ErrDirectoryInUse means that another running node, in this or another process, is using
 // [Options].Dir.

@@ -28,7 +28,8 @@ type Action interface {
 	handleSent(t *tap, f *Fault, of *observedFrame) error
 }
 
-// stall delays a connection in one direction; later frames wait too.
+// stall blocks the observed frame for the duration d, or until the rule is removed if d is 0. Later
+// frames in the same direction wait behind it.
 func (t *tap) stall(f *Fault, of *observedFrame, d time.Duration) {
 	if of.way == Received {
 		t.s.Settle()
@@ -112,12 +113,13 @@ func (d Duplicate) handleSent(t *tap, _ *Fault, of *observedFrame) error {
 	return nil
 }
 
-// Hold blocks a frame, and everything behind it in the same direction, until a frame that matches
-// Until passes on any connection of any of the script's nodes.
+// Hold makes a frame wait for another frame. It blocks the frame, and everything behind it in the
+// same direction, until a frame that matches the Until field is sent or received. That may happen
+// on any connection of any node that uses the script.
 //
-// Each frame that matches Until releases one held frame: the nth held frame waits for the nth
-// match, counted from when the rule was added. If that match has already happened, the frame is not
-// blocked at all.
+// Held frames and Until matches are paired in order, counting from when the rule was added: the
+// first held frame waits for the first match, the second for the second, and so on. A frame whose
+// match has already happened is not blocked at all.
 type Hold struct {
 	Until Match
 	// AtMost is the timeout for the wait, after which the frame is released anyway. 0 means 30 s.
@@ -144,7 +146,9 @@ func (h Hold) handleSent(t *tap, f *Fault, of *observedFrame) error {
 	return t.pass(of)
 }
 
-// hold waits until the given number of matching frames have passed.
+// hold implements the wait of a [Hold]. It blocks until the total number of frames that have
+// matched the Hold's Until field reaches the given count. It returns early if the timeout expires,
+// the rule is removed, or done is closed.
 func (f *Fault) hold(frames int, atMost time.Duration, done <-chan struct{}) {
 	timer := time.NewTimer(cmp.Or(atMost, defaultHold))
 	defer timer.Stop()
@@ -192,10 +196,12 @@ func requireDirection(m Match, way Direction) error {
 	return nil
 }
 
-// Pause pauses the whole node, as [kvnode.Node.Pause] does. The pause begins before the node
-// handles an incoming frame, or after it has sent an outgoing one. The pause ends when For has
-// elapsed (unless For is 0), when the node is resumed explicitly, or when the rule is removed. A
-// node that is already paused is not affected.
+// Pause pauses the whole node, as [kvnode.Node.Pause] does. If the matching frame is incoming, the
+// node pauses before handling it. If it is outgoing, the node pauses after sending it. A node that
+// is already paused is not affected.
+//
+// The For field is the length of the pause; 0 means no limit. The pause also ends when the node is
+// resumed explicitly, or when the rule is removed.
 type Pause struct {
 	For time.Duration
 }
@@ -241,9 +247,9 @@ func (p Pause) handleSent(t *tap, f *Fault, of *observedFrame) error {
 	return err
 }
 
-// Answer makes the node refuse a request with Status instead of handling it. If the rule matches
-// one of the node's answers instead, that answer is replaced: the node has handled the request, but
-// reports a failure.
+// Answer makes a request fail with the given Status. If the rule matches an incoming request, the
+// node refuses the request without handling it. If the rule matches an outgoing answer, only the
+// answer is replaced: the request has taken effect, but the node reports a failure.
 type Answer struct {
 	Status mcbp.Status
 }
@@ -304,7 +310,8 @@ func (NoAnswer) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
 
 func (NoAnswer) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// sendOnly is embedded by actions that corrupt a frame on its way to the wire.
+// sendOnly restricts an action to outgoing frames. The actions that tamper with a frame's bytes
+// embed it.
 type sendOnly struct{}
 
 func (sendOnly) adapt(m *Match) { m.Direction = Sent }
@@ -495,8 +502,8 @@ var howNames = [...]string{FIN: "FIN", RST: "RST", Half: "half"}
 // String returns "FIN", "RST" or "half", for printing rules and recorded faults.
 func (h How) String() string { return nameOf(howNames[:], h) }
 
-// Close closes a connection instead of handling or sending the frame. A half-closed connection
-// still handles what it receives.
+// Close closes the connection instead of handling or sending the matching frame. With [Half], only
+// the sending side is closed, and the node goes on handling the frames that it receives.
 type Close struct {
 	How How
 }
@@ -564,18 +571,20 @@ func (f *Fault) cut(t *tap) bool {
 	return true
 }
 
-// connection returns the record for a fault that affects the whole connection and was not triggered
-// by a frame.
+// connection returns a [Strike] that identifies only the connection, and no frame. It is the record
+// for a fault such as [Cut], which hits a whole connection without being triggered by a frame.
 func (of *observedFrame) connection() Strike {
 	return Strike{
 		Node: of.who.node, Bucket: of.who.bucket, Connection: of.who.name, Peer: of.who.peer, Role: of.who.role, VBucket: -1,
 	}
 }
 
-// EndStream makes a producer end the stream of the matching frame's vbucket. The STREAM_END comes
-// right after the frame, unless Before is set, and is the last message of the stream. The vbucket's
-// state does not change. If there is no stream, nothing happens, but the rule still counts as
-// having fired.
+// EndStream makes a producer end a stream by sending a STREAM_END. The matching frame's vbucket
+// determines which stream. The STREAM_END follows that frame, or precedes it if the Before field is
+// set. No more messages of the stream are sent after the STREAM_END. The vbucket's state does not
+// change.
+//
+// If the vbucket has no stream, nothing happens, but the rule still counts as having fired.
 type EndStream struct {
 	Reason mcbp.EndReason
 	// Before makes the STREAM_END precede the matching frame instead of following it. If that frame
@@ -669,10 +678,12 @@ func (a RefuseRollback) handleReceived(t *tap, _ *Fault, of *observedFrame) erro
 
 func (RefuseRollback) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// Seqnos makes a node report wrong seqnos. It adds By to the seqnos in answers to
-// GET_ALL_VB_SEQNOS, STAT and GET_FAILOVER_LOG, and in the failover logs that answer a STREAM_REQ.
-// Results below 0 become 0. If an answer covers many vbuckets, only the vbuckets that the rule
-// matches are changed. An answer that covers none of those vbuckets does not match.
+// Seqnos makes a node report wrong seqnos. The offset in the By field is added to each seqno, and
+// negative results become 0. This applies to the answers to GET_ALL_VB_SEQNOS, STAT and
+// GET_FAILOVER_LOG, and to the failover log in the answer to a STREAM_REQ.
+//
+// If an answer covers many vbuckets, only the seqnos of the vbuckets that the rule selects are
+// changed. If it covers none of them, the rule doesn't fire.
 type Seqnos struct {
 	By int64
 }
@@ -820,7 +831,8 @@ func onDisk(a Action) bool {
 	return false
 }
 
-// checkDisk rejects a match that names more than nodes and buckets.
+// checkDisk validates the Match of a rule that affects the disk. Such a rule may select nodes and
+// buckets, but not connections or frames.
 func (m Match) checkDisk(action string) error {
 	why := action + " affects all connections"
 	switch {

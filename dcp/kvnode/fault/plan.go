@@ -31,13 +31,14 @@ type Record struct {
 	VB   uint16
 	// Producer and Consumer are the names of the two nodes.
 	Producer, Consumer string
-	// Connection is the name of both DCP connections.
+	// Connection is the replication's name, which its producer and consumer connections share.
 	Connection string
 	// At is the time just before the fault took effect: before the node sent the faulty frame,
 	// ignored the ADD_STREAM, or closed the socket. It includes a monotonic clock reading.
 	At time.Time
-	// AddOpaque is the opaque of the ADD_STREAM. StreamOpaque is the opaque of the stream, and is
-	// valid only if Requested is true. For [StaleStreamEnd], it is the opaque of the closed stream.
+	// AddOpaque is the opaque of the affected ADD_STREAM. Requested means that the consumer had got
+	// as far as sending a STREAM_REQ. Only then is StreamOpaque valid: it is the opaque of that
+	// request or, for [StaleStreamEnd], of the earlier stream whose STREAM_END was delayed.
 	AddOpaque    mcbp.Opaque
 	StreamOpaque mcbp.Opaque
 	Requested    bool
@@ -56,15 +57,15 @@ type Plan struct {
 	armed  bool
 	fired  bool
 	record Record
-	// target is the stream setup that was chosen for the fault. It stays set until the fault is
-	// complete.
+	// target is the ADD_STREAM that the plan has chosen for its fault, or nil if it hasn't chosen
+	// one. It stays set while the fault is being injected, which may take several frames.
 	target *setup
 	// nodes maps each link to the nodes at its two ends.
 	nodes map[link]*ends
 	stale staleEnds
-	// issued records which opaques managers have used, so that makeUp can invent an unused one. A
-	// manager's opaque consists of the byte 0xff, a 16-bit number, and another 0xff. issued has one
-	// bit for each such number.
+	// issued records the opaques seen in ADD_STREAMs, so that [UnknownOpaque] can invent one that no
+	// manager has used. A manager's opaque consists of the byte 0xff, a 16-bit number, and another
+	// 0xff. issued is a bit set of those numbers.
 	issued [1 << 16 / 64]uint64
 }
 
@@ -81,7 +82,8 @@ type stream struct {
 // ends are the names of a link's nodes, by role.
 type ends [2]string
 
-// setup is the ADD_STREAM that a plan has chosen as the target of its fault.
+// setup tracks the stream that a plan has chosen for its fault, from the ADD_STREAM until the fault
+// has been injected.
 type setup struct {
 	stream stream
 	add    mcbp.Opaque
@@ -145,8 +147,8 @@ func (p *Plan) fits(s stream, flags uint32) bool {
 	return takeover && p.stale.keeps(s)
 }
 
-// strike records and logs that the fault is now being injected into the chosen stream, p.target.
-// The caller holds mu.
+// strike marks the plan as fired. It fills in the plan's [Record] from the chosen stream, p.target,
+// logs the fault, and closes the channel that [Plan.Happened] returns. The caller holds mu.
 func (p *Plan) strike(node string, streamOpaque mcbp.Opaque, requested bool, madeUp mcbp.Opaque) {
 	s := p.target.stream
 	p.fired = true
@@ -166,7 +168,8 @@ func (p *Plan) strike(node string, streamOpaque mcbp.Opaque, requested bool, mad
 	close(p.happened)
 }
 
-// note records an opaque that a manager has used. The caller holds mu.
+// note records the opaque of a manager's ADD_STREAM, so that [Plan.makeUp] never invents the same
+// one. The caller holds mu.
 func (p *Plan) note(o mcbp.Opaque) {
 	if o[0] == 0xff && o[3] == 0xff {
 		n := int(o[1])<<8 | int(o[2])
@@ -174,12 +177,13 @@ func (p *Plan) note(o mcbp.Opaque) {
 	}
 }
 
-// firstMadeUp is where the search for an unused opaque starts. It is far from the first values of a
-// manager's opaque counter.
+// firstMadeUp is the first number that [Plan.makeUp] tries when it invents an opaque. It is far
+// from the numbers that a manager's counter starts with, and so is unlikely to be in use.
 const firstMadeUp = 0x7e7e
 
-// makeUp returns an unused opaque of the form that managers use. If managers have used all such
-// opaques, it returns one of another form. The caller holds mu.
+// makeUp invents the opaque for an [UnknownOpaque] fault. The opaque looks like a manager's (0xff,
+// a 16-bit number, 0xff), but no ADD_STREAM has used it. If all such opaques have been used, the
+// result begins with 0xfe instead. The caller holds mu.
 func (p *Plan) makeUp() mcbp.Opaque {
 	for i := range len(p.issued) * 64 {
 		n := (firstMadeUp + i) & 0xffff
@@ -194,9 +198,9 @@ func (p *Plan) makeUp() mcbp.Opaque {
 type Kind uint8
 
 const (
-	// EarlyStreamEnd makes the producer accept the STREAM_REQ and end the stream at once, with the
-	// reason "state changed" although the state has not changed. The consumer never answers the
-	// ADD_STREAM.
+	// EarlyStreamEnd makes the producer accept the STREAM_REQ and then end the stream at once. The
+	// STREAM_END gives "state changed" as its reason, although the vbucket's state is unchanged. The
+	// consumer never answers the ADD_STREAM.
 	EarlyStreamEnd Kind = iota + 1
 	// LateAnswer is EarlyStreamEnd, except that the consumer answers the ADD_STREAM with success
 	// after the STREAM_END has arrived.
@@ -211,8 +215,9 @@ const (
 	DropProducer
 	// AddError makes the consumer refuse the ADD_STREAM with "not my vbucket".
 	AddError
-	// StaleStreamEnd delays the STREAM_END of a closed stream until a takeover of the same vbucket
-	// has been requested on the same connection. Real engines do this, and it is not an error.
+	// StaleStreamEnd delays the STREAM_END of a closed stream, so that it arrives only after a
+	// takeover stream has been requested for the same vbucket on the same connection. Real engines
+	// can be this late too, so it must not be treated as an error.
 	StaleStreamEnd
 )
 
@@ -303,8 +308,9 @@ func (i *interceptor) Sending(c kvnode.Connection, vb uint16, f mcbp.Frame) kvno
 	return kvnode.Action{}
 }
 
-// handleOpened records that this node is l's producer or consumer. A reopened connection has lost
-// its streams, so a fault that targeted one of them needs a new target.
+// handleOpened is called when a DCP connection is opened. It records this node as the producer or
+// consumer of the replication l. If the plan had chosen one of that replication's streams for its
+// fault, that stream is gone now, so the plan waits for another ADD_STREAM.
 func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	p := i.plan
 	if p.nodes[l] == nil {
@@ -403,8 +409,9 @@ func (i *interceptor) endingStream(s stream, opaque mcbp.Opaque) kvnode.Action {
 	return kvnode.Action{}
 }
 
-// handleCloseAnswer records, at the producer, that a stream was closed. The stream's STREAM_END is
-// held back from now on.
+// handleCloseAnswer is called when a producer answers a CLOSE_STREAM. If the plan is waiting to
+// inject a [StaleStreamEnd] into this vbucket, it starts holding back the closed stream's
+// STREAM_END.
 func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	p := i.plan
 	if p.opts.Kind == StaleStreamEnd && p.armed && !p.fired && status == mcbp.StatusSuccess && p.strikes(s.vb) {
@@ -457,19 +464,19 @@ func (i *interceptor) handleStreamEnded(s stream, opaque mcbp.Opaque) kvnode.Act
 	return kvnode.Action{Send: []mcbp.Frame{t.answer}}
 }
 
-// staleEnds delays the STREAM_END of a closed stream until the vbucket's next stream is requested
-// on the same connection.
+// staleEnds implements [StaleStreamEnd]. It delays the STREAM_END of a closed stream until the next
+// STREAM_REQ for the same vbucket arrives on the same connection.
 //
-// It can't simply hold the producer's frame until then. The producer sends its STREAM_END some time
-// after it answers the CLOSE_STREAM, possibly even after the next request. So staleEnds always
-// drops the producer's frame, whenever it comes, and builds an equivalent one to send at the right
+// Holding on to the producer's own STREAM_END wouldn't work. The producer sends it some time after
+// it answers the CLOSE_STREAM, so it may not exist yet when the next STREAM_REQ arrives. Instead,
+// staleEnds drops that frame whenever it comes, and builds an equivalent one to send at the right
 // moment.
 type staleEnds struct {
 	// opaques holds the opaque of each vbucket's most recently requested stream.
 	opaques map[stream]mcbp.Opaque
 	kept    map[stream]mcbp.Opaque
-	// due is the set of STREAM_ENDs that the producer has yet to send for closed streams. Each must
-	// be dropped when it comes, even if its replacement has already been sent.
+	// due lists the closed streams whose original STREAM_END the producer has yet to send. That frame
+	// must be dropped when it comes, even if the delayed substitute has been sent by then.
 	due map[dueEnd]struct{}
 }
 
@@ -482,7 +489,8 @@ func newStaleEnds() staleEnds {
 	return staleEnds{opaques: map[stream]mcbp.Opaque{}, kept: map[stream]mcbp.Opaque{}, due: map[dueEnd]struct{}{}}
 }
 
-// handleClosed starts holding back the STREAM_END of s.
+// handleClosed records that the consumer has closed the stream s. The producer's STREAM_END for it
+// will be dropped, and a substitute sent when the vbucket is next requested.
 func (e *staleEnds) handleClosed(s stream) {
 	if opaque, ok := e.opaques[s]; ok {
 		e.kept[s] = opaque
@@ -490,14 +498,15 @@ func (e *staleEnds) handleClosed(s stream) {
 	}
 }
 
-// keeps reports whether a STREAM_END is being held back for s.
+// keeps reports whether a delayed STREAM_END is waiting to be sent on the next STREAM_REQ for s.
 func (e *staleEnds) keeps(s stream) bool {
 	_, ok := e.kept[s]
 	return ok
 }
 
-// handleRequest records the vbucket's next stream, and releases the previous stream's STREAM_END if
-// it was held back.
+// handleRequest is called for each STREAM_REQ, and records the new stream's opaque. If the
+// STREAM_END of the vbucket's previous stream was being delayed, handleRequest returns that message
+// and true, and the caller must send it now.
 func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.StreamEnd, kept bool) {
 	old, kept := e.kept[s]
 	delete(e.kept, s)
@@ -505,16 +514,17 @@ func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.Stream
 	return mcbp.StreamEnd{VBucket: s.vb, Opaque: old, Reason: mcbp.EndClosed}, kept
 }
 
-// ending is called when the producer is about to send a STREAM_END. It reports whether the frame
-// must be dropped, because staleEnds sends, or has already sent, a replacement for it.
+// ending is called when the producer is about to send a STREAM_END. It reports whether to drop the
+// frame, which is the case if the stream gets a delayed STREAM_END instead. The delayed one may
+// already have been sent.
 func (e *staleEnds) ending(s stream, opaque mcbp.Opaque) bool {
 	_, due := e.due[dueEnd{s, opaque}]
 	delete(e.due, dueEnd{s, opaque})
 	return due
 }
 
-// forget discards all state about the streams of l. It is called when l's connection is opened
-// again, which ends those streams.
+// forget discards everything that is recorded about the streams of the replication l. It is called
+// when the producer's connection is opened again, which ends all of its earlier streams.
 func (e *staleEnds) forget(l link) {
 	for s := range e.opaques {
 		if s.link == l {

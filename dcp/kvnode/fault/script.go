@@ -54,27 +54,33 @@ type Fault struct {
 	script *Script
 	id     uint64
 	rule   Rule
-	// match is the rule's Match, restricted to the frames that the action applies to.
+	// match is the rule's Match, narrowed to the frames that its action can handle. For example,
+	// [Garbage] only handles outgoing frames.
 	match Match
 	// removed is closed by Remove.
 	removed chan struct{}
 
-	// The script's mu guards the fields below. struck counts how often the fault has fired, and
-	// passed counts the frames that have matched a Hold's Until. changed is closed and replaced
-	// when either count grows.
+	// The script's mu guards the fields below.
+	//   - struck counts how many times the fault has fired.
+	//   - passed is for a [Hold], and counts the frames that have matched its Until field.
+	//   - changed wakes the goroutines that wait for these counts. It is closed and replaced whenever
+	//     either count grows.
 	random  *rand.Rand
 	seen    int
 	struck  int
 	passed  int
 	gone    bool
 	changed chan struct{}
-	// undo has the functions that revert the fault on Remove, by node.
+	// undo holds the functions that [Fault.Remove] calls to resume the nodes that this rule has
+	// paused. It is keyed by node name.
 	undo map[string]func()
 }
 
-// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were
-// added. Only one rule fires: the first that is due according to its After, Times and Probability
-// fields. The rules after it do not count the frame as a match. The error is a *[RuleError].
+// Add adds a rule to the script. If the rule is invalid, the error is a *[RuleError].
+//
+// At most one rule fires for a frame. The rules that match the frame are tried in the order in
+// which they were added, until one fires according to its After, Times and Probability fields. The
+// remaining rules never see the frame, so it doesn't count towards their After field.
 func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -201,9 +207,10 @@ func (s *Script) retire(f *Fault) {
 	s.rules.Store(&ruleset{kept})
 }
 
-// retireIfExhausted removes f from the script's active rules if it cannot fire again, so that it no
-// longer adds overhead. A [Hold] stays until it has seen enough frames to release all those that it
-// blocked. The caller holds mu.
+// retireIfExhausted removes f from the script's active rules once it has fired as often as its
+// Times field allows, so that it no longer adds overhead. A [Hold] stays active until every frame
+// that it has blocked has been released, because it must keep watching for the frames that release
+// them. The caller holds mu.
 func (s *Script) retireIfExhausted(f *Fault) {
 	_, watches := f.rule.Do.(Hold)
 	if f.rule.Times > 0 && f.struck >= f.rule.Times && (!watches || f.passed >= f.struck) {
@@ -244,9 +251,10 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	return t
 }
 
-// strike is called for each frame that matches the rule, and decides whether the fault fires. If it
-// does, strike adds r to the script's records, and returns how many times the fault has now fired.
-// Otherwise it returns 0.
+// strike is called for each frame that matches the rule. It decides whether the fault fires,
+// according to the rule's After, Times and Probability fields. If so, it adds r to the script's
+// list of injected faults, and returns how many times the fault has now fired. Otherwise it returns
+// 0.
 func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()
@@ -452,8 +460,9 @@ func (m *Match) fitsConnection(c *identity) bool {
 		matchesPattern(m.Connection, c.name) && matchesPattern(m.Peer, c.peer)
 }
 
-// fitsKind reports whether m matches the frame properties that a table is indexed by: the
-// direction, the opcode, and whether the frame is an answer.
+// fitsKind reports whether m can match a frame with the given direction and opcode. The last
+// argument says whether the frame is an answer or a request. The other conditions of m are not
+// checked.
 func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	switch {
 	case m.Direction != Either && m.Direction != way,
@@ -464,8 +473,9 @@ func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	return m.Opcodes == nil || slices.Contains(m.Opcodes, op)
 }
 
-// fitsFrame reports whether a frame meets all of m's conditions except those on connections. anyVB
-// skips the vbucket condition, for answers that cover many vbuckets.
+// fitsFrame reports whether a frame meets m's conditions on frames. It doesn't check the conditions
+// on connections. If anyVB is set, it doesn't check the vbucket either; that is for answers that
+// cover many vbuckets at once.
 func (m *Match) fitsFrame(of *observedFrame, anyVB bool) bool {
 	f := of.frame
 	if !m.fitsKind(of.way, f.Opcode(), f.IsResponse()) {
@@ -517,8 +527,9 @@ type Strike struct {
 	Node, Bucket, Connection, Peer string
 	Role                           Role
 
-	// Direction is the direction of the affected frame, or Either if the fault affected a whole
-	// connection. If the fault affected the disk, Disk is set to the kind of access.
+	// Direction, Opcode, Answer, VBucket and Opaque describe the affected frame. If the fault
+	// affected a whole connection instead, Direction is [Either]. If it affected the disk, the Disk
+	// field names the kind of access.
 	Direction Direction
 	Opcode    mcbp.Opcode
 	Answer    bool

@@ -39,7 +39,8 @@ func (t *tap) table() *table {
 // them would only bloat the fault records.
 const maxName = mcbp.MaxAgentNameLen
 
-// identify records the peer's identity from a request.
+// identify updates the connection's name, bucket and role, which rules match against. It takes them
+// from the peer's HELLO, SELECT_BUCKET or DCP OPEN request.
 func (t *tap) identify(f mcbp.Frame) {
 	if f.KeyLen() > maxName {
 		return
@@ -116,8 +117,9 @@ func (t *tap) Send(b []byte) error {
 	return t.s.Write(b[written:])
 }
 
-// judge returns the function that handles the outgoing frame f, or nil if f should
-// simply be written.
+// judge decides what happens to the outgoing frame f. It returns nil if the frame can simply be
+// written to the socket. Otherwise it returns a function for the caller to run instead, which for
+// example applies a rule's action or discards the frame.
 func (t *tap) judge(table *table, f mcbp.Frame) func() error {
 	if t.memory.filters.Load() && t.isWithheld(f) {
 		return func() error { return nil }
@@ -156,7 +158,8 @@ func (t *tap) observe(table *table, way Direction, f mcbp.Frame) *observedFrame 
 // pass forwards the observed frame unchanged.
 func (t *tap) pass(of *observedFrame) error { return t.passAs(of, of.frame) }
 
-// passAs forwards f in place of the observed frame.
+// passAs lets the observed frame continue on its way, but with f as its content. The node handles
+// an incoming frame, and an outgoing frame is written to the socket.
 func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	var err error
 	if of.way == Received {
@@ -168,8 +171,12 @@ func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	return err
 }
 
-// isWithheld reports whether f must not be sent, because its request is muted or its stream was
-// ended. A withheld stream message is subtracted from the producer's flow control count.
+// isWithheld reports whether the outgoing frame f must be suppressed because of a fault that fired
+// earlier. That applies to the answer to a request that [NoAnswer] has matched, and to the messages
+// of a stream that [EndStream] has ended.
+//
+// The consumer will never acknowledge a suppressed stream message, so isWithheld also subtracts it
+// from the producer's count of unacknowledged bytes.
 func (t *tap) isWithheld(f mcbp.Frame) bool {
 	if f.IsResponse() {
 		return t.memory.isMuted(f)
@@ -187,19 +194,21 @@ type identity struct {
 	role                     Role
 }
 
-// table has the rules for one connection, so that a frame without a rule costs one look-up.
+// table holds the rules that apply to one connection. It records which opcodes they can match, so
+// that a single array lookup is enough to let any other frame pass.
 type table struct {
 	of     *ruleset
 	who    *identity
 	faults []*Fault
-	// wants marks the frames that must be inspected, by direction and opcode. idle marks the
-	// directions in which no frame must be inspected.
+	// wants says, for each direction and opcode, whether the tap must inspect such frames. idle says,
+	// for each direction, that it need not inspect any.
 	wants [2][256]bool
 	idle  [2]bool
-	// stale means that one of the rules is a [StaleOpaque], so the tap must remember the opaques of
-	// earlier frames.
+	// stale means that one of the rules is a [StaleOpaque]. That action reuses the opaques of earlier
+	// frames, so the tap must remember them.
 	stale bool
-	// watched means that a Hold waits for passing frames.
+	// watched means that a [Hold] rule may be released by a frame on this connection, so the tap must
+	// report the frames that it lets through.
 	watched bool
 }
 
@@ -227,8 +236,9 @@ func newTable(of *ruleset, who *identity) *table {
 	return t
 }
 
-// want marks the frames that m may select. It also marks the requests that must be tracked in order
-// to determine the vbuckets of their answers.
+// want updates t.wants so that the tap inspects every frame that m may match. If m may match an
+// answer, the tap must inspect the request too, because only the request says which vbucket the
+// answer is about.
 func (t *table) want(m *Match) {
 	for op := range 256 {
 		op := mcbp.Opcode(op)
@@ -258,14 +268,16 @@ type observedFrame struct {
 	who   *identity
 	way   Direction
 	frame mcbp.Frame
-	// vb is -1 if the frame has no vbucket, or it is unknown.
+	// vb is the vbucket that the frame refers to. It is -1 if there is none, or if the vbucket is
+	// unknown.
 	vb int
-	// before is the outdated opaque that [StaleOpaque] would put into this frame: the latest one
-	// that differs from the frame's own, among the frames of the same [opaqueKind]. It is valid
-	// only if hasBefore is set.
+	// before is the outdated opaque that [StaleOpaque] would put into this frame. It comes from the
+	// most recent similar frame (see [opaqueKind]) that had a different opaque. hasBefore is false if
+	// there was no such frame.
 	before    mcbp.Opaque
 	hasBefore bool
-	// firings is how many times the fault has fired, including this time.
+	// firings is set when this frame triggers a rule. It is how many times that rule has fired so
+	// far, including this time.
 	firings int
 }
 
@@ -305,7 +317,8 @@ func (f *Fault) matches(of *observedFrame) bool {
 	return true
 }
 
-// notifyPassed tells the rules with a Hold that a frame has passed.
+// notifyPassed is called after a frame has been handled or sent. Each [Hold] rule whose Until field
+// matches the frame counts it, which may release a frame that the rule is blocking.
 func (t *table) notifyPassed(of *observedFrame) {
 	for _, f := range t.faults {
 		hold, ok := f.rule.Do.(Hold)
@@ -349,8 +362,9 @@ func aboutVBucket(f mcbp.Frame) bool {
 	return true
 }
 
-// Limits on the history that is kept for one connection. When a limit is exceeded, the oldest
-// entries or all of them are dropped, and rules may miss a frame.
+// These constants limit how many entries each map of a [frameHistory] may have. When a map is full,
+// its oldest entries or all of them are dropped. A rule that depends on a dropped entry may then
+// miss a frame.
 const (
 	maxRequests = 4096
 	maxOpaques  = 4096
@@ -360,30 +374,36 @@ const (
 
 // frameHistory is the state from earlier frames that is needed to match the next one.
 type frameHistory struct {
-	// filters means that some outgoing frames may have to be suppressed: the answers to muted
-	// requests, or the messages of streams that a rule has ended.
+	// filters means that outgoing frames must be checked, because an earlier fault may require them
+	// to be suppressed. [NoAnswer] suppresses the answer to a request, and [EndStream] the remaining
+	// messages of a stream.
 	filters atomic.Bool
 
 	mu sync.Mutex
-	// requests and older map unanswered requests to their vbuckets. New entries go into requests.
-	// When that map reaches half of maxRequests, it replaces older and a new map is started, so
-	// that the oldest entries are forgotten. No request is in both maps.
+	// requests and older map each unanswered request to its vbucket. There are two maps so that old
+	// entries can be forgotten in bulk. New entries go into the first map. When that holds half of
+	// maxRequests, it becomes the older map, whose previous entries are dropped. No request is in
+	// both maps.
 	requests, older map[request]int
 	kinds           map[opaqueKind]opaques
 	mutes           map[request]struct{}
 	streams         map[streamID]struct{}
 }
 
-// request is the key that matches an answer to its request. way is the request's direction.
+// request identifies a request, so that its answer can be matched to it. The way field is the
+// direction in which the request travelled.
 type request struct {
 	way    Direction
 	op     mcbp.Opcode
 	opaque mcbp.Opaque
 }
 
-// opaqueKind identifies a group of frames within which [StaleOpaque] looks for an earlier opaque.
-// The STREAM_REQs and stream messages of one vbucket form a group. All other frames are grouped by
-// opcode, by direction, and by whether they are answers.
+// opaqueKind identifies a group of similar frames. [StaleOpaque] replaces a frame's opaque with an
+// earlier one from the same group.
+//
+// For each vbucket, the STREAM_REQs and the stream messages form one group. Any other two frames
+// are in the same group if they have the same opcode and direction, and are both requests or both
+// answers.
 type opaqueKind struct {
 	way    Direction
 	op     mcbp.Opcode
@@ -391,7 +411,8 @@ type opaqueKind struct {
 	vb     int
 }
 
-// opaques holds the most recent opaque, and the latest earlier opaque that differs from it.
+// opaques holds the last two distinct opaques that were seen in a group of similar frames; see
+// [opaqueKind].
 type opaques struct {
 	last, before mcbp.Opaque
 	hasBefore    bool
@@ -438,8 +459,8 @@ func (h *frameHistory) resolveVBucket(of *observedFrame) {
 	}
 }
 
-// opaques records a frame's opaque, and looks up the earlier opaque that StaleOpaque would
-// substitute.
+// opaques adds the frame's opaque to the history. It also sets of.before to the outdated opaque
+// that [StaleOpaque] would give the frame, if there is one.
 func (h *frameHistory) opaques(of *observedFrame) {
 	f := of.frame
 	kind := opaqueKind{way: of.way, op: f.Opcode(), answer: f.IsResponse(), vb: -1}
@@ -462,7 +483,9 @@ func (h *frameHistory) opaques(of *observedFrame) {
 	of.before, of.hasBefore = known.before, known.hasBefore
 }
 
-// ofStream reports whether a frame has the opaque of a stream.
+// ofStream reports whether f belongs to a DCP stream, and so carries that stream's opaque. That is
+// true of the STREAM_REQ and of the messages that the producer sends on the stream, but not of
+// answers.
 func ofStream(f mcbp.Frame) bool {
 	if f.IsResponse() {
 		return false

@@ -70,13 +70,14 @@ func Open(dir string, noSync bool) (*Dir, error) {
 // Close releases the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
 
-// openFile opens a database file. Except in read-only mode, it creates the file if it
-// doesn't exist.
+// openFile opens a bbolt database file. Except in read-only mode, it creates the file if it doesn't
+// exist.
 //
-// To open a file for writing, bbolt reads all of its pages, in a goroutine whose panics we can't
-// recover. So we read a bucket's file completely before opening it for writing. The benefit of
-// bbolt's scan is that transactions don't have to write the list of free pages, which would
-// dominate the cost of small transactions.
+// The list of free pages is not stored in the file, because writing it would dominate the cost of
+// small transactions. Instead, bbolt rebuilds the list by scanning all pages whenever it opens the
+// file for writing. A damaged page makes that scan panic, in a goroutine where we can't recover. So
+// before a bucket's file is opened for writing, it must be checked by reading all of it in
+// read-only mode.
 func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	var file *os.File
 	opts := *bbolt.DefaultOptions
@@ -122,8 +123,8 @@ func guard(path string, f func() error) (err error) {
 	return f()
 }
 
-// IsFull reports whether a write failed for lack of space. Not every error from bbolt
-// wraps its cause.
+// IsFull reports whether err means that a write failed for lack of disk space. It checks the
+// error's text too, because bbolt doesn't always wrap the underlying error.
 func IsFull(err error) bool {
 	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT} {
 		if errors.Is(err, full) || strings.Contains(err.Error(), full.Error()) {
@@ -164,8 +165,9 @@ func (d *Dir) Files() ([]string, error) {
 	return files, nil
 }
 
-// Remove deletes the file of a closed bucket. It first deletes any unfinished replacement file,
-// which would otherwise be left behind and become the bucket's file.
+// Remove deletes the file of a closed bucket. If a replacement for the file was being written,
+// Remove deletes that first. Otherwise [Dir.Finish] would later find the replacement and install it
+// as the bucket's file.
 func (d *Dir) Remove(path string) error {
 	if err := os.RemoveAll(path + replacementSuffix); err != nil {
 		return err
@@ -182,8 +184,12 @@ func (d *Dir) Wipe() error {
 	return errors.Join(err, os.RemoveAll(filepath.Join(d.dir, snapshotsFolder)))
 }
 
-// Finish completes or cleans up the file operations that a process exit interrupted. A replacement
-// file is put in place if the damaged file has already been renamed, and is deleted otherwise.
+// Finish cleans up after a process that exited in the middle of a file operation. It deletes files
+// that were still being created.
+//
+// If a damaged file was being replaced, the outcome depends on how far that had got. If the damaged
+// file had already been moved aside, Finish renames the replacement into its place. Otherwise it
+// deletes the replacement.
 func (d *Dir) Finish() error {
 	entries, err := os.ReadDir(d.dir)
 	for _, e := range entries {

@@ -35,14 +35,15 @@ const (
 	stateKey    = "state"
 	headerKey   = "header"
 	manifestKey = "manifest"
-	// oldCleanKey is the key under which old releases, which predate [State], record a clean
-	// shutdown. Those releases don't read State, so they treat a clean shutdown by a newer release
-	// as unclean. They don't update State either. So if this key is present, the list of vbuckets
-	// in State may be outdated.
+	// oldCleanKey is where releases that predate [State] record a clean shutdown. Writing a State
+	// deletes the key, so its presence means that an old release has used the file since. Old
+	// releases don't update State, so its list of vbuckets may then be outdated. They don't read
+	// State either, and so take a newer release's clean shutdown for an unclean one.
 	oldCleanKey = "clean"
 )
 
-// State is the mutable state of the bucket itself.
+// State is what a bucket's file records about the bucket as a whole, apart from its settings and
+// its collections manifest.
 type State struct {
 	// Clean means that the file is complete: it was closed cleanly.
 	Clean bool `json:"clean"`
@@ -147,9 +148,9 @@ func (d *Dir) Open(path string, settings any) (f *File, err error) {
 // Path is the file's name.
 func (f *File) Path() string { return f.path }
 
-// Reopen closes the file and opens it again. Before reopening it for writing, the caller must have
-// read the whole file, because bbolt could otherwise crash the process on a damaged page; see
-// [openFile].
+// Reopen closes the file and opens it again. When bbolt opens a file for writing, a damaged page
+// can crash the process; see [openFile]. So before switching to write mode, the caller must check
+// the file by reading all of it.
 func (f *File) Reopen(readOnly bool) error {
 	err := f.Close()
 	if err == nil {
@@ -178,8 +179,8 @@ func (f *File) update(act func(tx *bbolt.Tx) error) error {
 	return guard(f.path, func() error { return f.db.Update(act) })
 }
 
-// SetClean records whether the file is complete, so that the next open shows whether it
-// was closed cleanly.
+// SetClean sets [State].Clean, which tells the next process that opens the file whether it was
+// closed cleanly, with all changes written.
 func (f *File) SetClean(clean bool) error {
 	return f.update(func(tx *bbolt.Tx) error { return writeState(tx, clean) })
 }
@@ -275,8 +276,8 @@ type Change struct {
 	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's
 	// existing data.
 	Drop, Fresh bool
-	// Empty lists the collections whose items must all be deleted. Each collection is given as its
-	// encoded id, with which its keys begin.
+	// Empty lists the collections whose items must all be deleted. Each is identified by its encoded
+	// collection id, which is the prefix of all its keys.
 	Empty []string
 	// Remove lists the documents to delete. Settle lists the keys whose prepare or abort marker
 	// must be deleted; writing a document also settles its key.
@@ -286,8 +287,9 @@ type Change struct {
 	Header any
 }
 
-// Item is a sealed record that holds either a document, or the prepare or abort marker for a
-// document's key.
+// Item is a record to be stored under a document's key. If Mark is false, the record holds the
+// document. Otherwise it holds a prepare, or the marker of an aborted prepare. The record must
+// already have its checksum; see [Seal].
 type Item struct {
 	Key    string
 	Mark   bool
@@ -348,9 +350,12 @@ func (c *Change) apply(vbs *bbolt.Bucket) error {
 
 func vbucketName(vb uint16) []byte { return binary.BigEndian.AppendUint16(nil, vb) }
 
-// place identifies the bbolt bucket in which a vbucket stores one kind of item, by key. Keys of the
-// default collection are stored without the collection id, for compatibility with files that
-// predate collections.
+// place identifies one of the four bbolt buckets that hold a vbucket's items. Documents are stored
+// separately from prepares and abort markers, and the default collection separately from all other
+// collections.
+//
+// Keys of the default collection are stored without their collection id, for compatibility with
+// files that predate collections.
 type place int
 
 const (
@@ -382,8 +387,9 @@ func placeOf(key string, mark bool) (p place, stored []byte) {
 	return p, []byte(plain)
 }
 
-// prefix returns the collection id that is omitted from the keys stored in the bbolt bucket p. Only
-// the default collection's id is omitted, so the result is "" for the buckets of other collections.
+// prefix returns what to prepend to a key from the bbolt bucket p to get the item's full key. Keys
+// of the default collection are stored without their collection id, so for them the result is that
+// id. Other keys are stored in full, and the result is "".
 func (p place) prefix() string {
 	if p == docsPlace || p == preparesPlace {
 		return defaultCollection
@@ -391,18 +397,18 @@ func (p place) prefix() string {
 	return ""
 }
 
-// vbucketPlaces caches, for one transaction, the bbolt buckets that hold a vbucket's items (see
-// [place]). Most vbuckets have only the one for documents of the default collection. The others are
-// created on demand.
+// vbucketPlaces caches the handles of the bbolt buckets that hold a vbucket's items, for the
+// duration of one transaction. Those bbolt buckets (see [place]) are created on demand. Most
+// vbuckets only ever need one, for the documents of the default collection.
 type vbucketPlaces struct {
 	vb     *bbolt.Bucket
 	opened [placeCount]*bbolt.Bucket
 	looked [placeCount]bool
 }
 
-// pageFill is how full bbolt leaves a page when it splits the page. The value is a compromise for
-// keys that arrive in any order, usually in large batches. A lower value would make the file a
-// quarter larger after a bulk load; a higher one would cause too many splits later.
+// pageFill is how full bbolt leaves a page when it splits the page. The value suits keys that
+// arrive in random order, usually in large batches. With emptier pages, the file would be a quarter
+// larger after a bulk load. With fuller pages, later inserts would cause too many splits.
 const pageFill = 0.75
 
 // find returns the bbolt bucket for p, or nil if it does not exist.
@@ -437,9 +443,9 @@ func (vp *vbucketPlaces) remove(key string, mark bool) error {
 	return nil
 }
 
-// empty deletes all documents, prepares and abort markers of a collection. The default collection
-// has bbolt buckets to itself, with keys that lack the collection id. Its prefix is therefore
-// empty, and matches every key there.
+// empty deletes all documents, prepares and abort markers of a collection, by deleting the keys
+// that begin with the collection's id. The default collection's keys are stored without an id, in
+// bbolt buckets of their own, so in that case it deletes every key in those buckets.
 func (vp *vbucketPlaces) empty(collection string) error {
 	for _, mark := range []bool{false, true} {
 		p, prefix := placeOf(collection, mark)

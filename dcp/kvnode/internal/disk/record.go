@@ -12,9 +12,9 @@ import (
 // and a checksum of the rest.
 const (
 	recordVersion = 1
-	// recordWithCollections is the record version for the header of a vbucket that has collections
-	// besides the default one. The layout is unchanged, but release 0.1 would ignore the additional
-	// collections, and so must not open the vbucket.
+	// recordWithCollections replaces recordVersion in the header of a vbucket that has collections
+	// besides the default one. The layout is the same. The different number only stops release 0.1
+	// from opening the vbucket, because that release would ignore the other collections.
 	recordWithCollections = 2
 	// Prefix is the number of bytes that [Seal] fills in.
 	Prefix = 1 + crc32.Size

@@ -13,14 +13,15 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A file is replaced by another one when it is compacted, and when it is damaged. The new file gets
-// the old one's name only when it is complete, so that an interruption at any moment leaves one
-// good file; [Dir.Finish] tidies up.
+// A bucket's file is replaced with a new one when it is compacted, and when it turns out to be
+// damaged. The new file is written under a temporary name, and renamed only once it is complete. So
+// a crash at any moment leaves one good file. At the next start, [Dir.Finish] deals with any
+// temporary files.
 
 const (
-	// unfinishedSuffix marks a file that is still being created, and is deleted if its creation is
-	// interrupted. Because such a file is recognised by its name rather than its content, a damaged
-	// file is never mistaken for one and deleted.
+	// unfinishedSuffix marks a file that is still being created. If the process exits meanwhile,
+	// [Dir.Finish] deletes the file at the next start. It goes by the name, not the content, so that
+	// it never deletes a damaged file that merely looks incomplete.
 	unfinishedSuffix = ".unfinished"
 	// replacementSuffix marks a file that will replace a damaged one.
 	replacementSuffix = ".replacement"
@@ -116,9 +117,12 @@ func (f *File) Shrink() error {
 // written in it.
 var errLostTransaction = errors.New("the meta page of its newest transaction is damaged; the newest writes may be missing")
 
-// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged, in which case
-// bbolt silently uses the other page. A crash cannot cause such damage, because the part of a meta
-// page that changes fits into one sector.
+// CheckEnds checks whether the file's newest transaction may have been lost. bbolt has two meta
+// pages, which describe the last two transactions. If one of them is damaged, it silently uses the
+// other. CheckEnds detects such damage, and returns a [CorruptError] that wraps errLostTransaction.
+//
+// A mere crash can't cause this error, because the part of a meta page that changes fits into one
+// disk sector.
 func (f *File) CheckEnds() error {
 	const (
 		header = 16 // size of a page's header

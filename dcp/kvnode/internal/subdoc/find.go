@@ -17,8 +17,9 @@ type place struct {
 	// entry is the offset at which the value's entry in its container begins. In an object, that is
 	// the offset of the key.
 	entry int
-	// entries is the number of entries that precede the value in its container. If steps are
-	// missing, it is the number of all entries in the innermost container that exists.
+	// entries is the number of entries that precede the value in its object or array. If the path
+	// doesn't exist, it is instead the total number of entries in the innermost object or array that
+	// does exist along the path.
 	entries int
 }
 
@@ -64,7 +65,8 @@ func find(doc []byte, steps []step) (place, mcbp.Status) {
 	return p, mcbp.StatusSuccess
 }
 
-// names reports whether s refers to c's current entry.
+// names reports whether the step selects the entry that the cursor is on: by index in an array, or
+// by key in an object.
 func (s step) names(c *cursor) bool {
 	if s.inArray {
 		return s.index == c.count

@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Mutate carries out one of the commands that change a document at a path, SUBDOC_DICT_ADD to
-// SUBDOC_COUNTER, and returns the new document. create adds missing objects on the way.
-// SUBDOC_COUNTER also returns the new number.
+// Mutate applies a sub-document mutation to doc at the given path, and returns the new document.
+// The opcode must be in the range from SUBDOC_DICT_ADD to SUBDOC_COUNTER. If the create flag is
+// set, missing parent objects along the path are created. For SUBDOC_COUNTER, Mutate also returns
+// the counter's new value.
 func Mutate(op mcbp.Opcode, doc []byte, path string, value []byte, create bool) (changed, number []byte, status mcbp.Status) {
 	steps, status := parsePath(path)
 	if status != mcbp.StatusSuccess {
@@ -89,11 +90,12 @@ func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	return status
 }
 
-// fits checks that the concatenation of before, value and after is valid JSON, and that the nesting
-// depth of value does not exceed levels.
+// fits checks that value can be inserted into a JSON object or array. It wraps value in the two
+// given strings, such as "[" and "]", and checks that the result is valid JSON. It also checks that
+// value is nested no deeper than the given number of levels.
 //
-// As in real engines, value need not be valid JSON by itself. It may be several comma-separated
-// values or, inside an object, a value followed by further entries.
+// As in real engines, value need not be valid JSON by itself. For example, 1,2 is valid in an
+// array, and 1,"b":2 is valid after a key in an object.
 func fits(before string, value []byte, after string, levels int) mcbp.Status {
 	container := slices.Concat([]byte(before), value, []byte(after))
 	if skipSpace(value, 0) == len(value) || !json.Valid(container) {
@@ -130,8 +132,9 @@ func (m *mutation) store(onlyNew bool) ([]byte, mcbp.Status) {
 	return m.replace()
 }
 
-// extend adds the path's missing keys, and sets the last of them to value. Unless create is set,
-// only the path's last key may be missing.
+// extend stores value at a path that doesn't exist yet, by adding the missing keys. If more than
+// the last key is missing, it has to create the parent objects too, which is only allowed if
+// m.create is set.
 func (m *mutation) extend(value ...[]byte) ([]byte, mcbp.Status) {
 	inArray := func(s step) bool { return s.inArray }
 	if (len(m.missing) > 1 && !m.create) || slices.ContainsFunc(m.missing, inArray) {

@@ -16,7 +16,7 @@ const (
 
 // step is one part of a path: a key of an object or an index of an array.
 type step struct {
-	// key is spelled as in the document, with its quotes and escapes.
+	// key is the object key as it appears in JSON text, including its quotes and escapes.
 	key     []byte
 	index   int
 	inArray bool
@@ -25,7 +25,7 @@ type step struct {
 // lastIndex is the index of an array's last element, -1 in paths.
 const lastIndex = -1
 
-// container returns the opening bracket of the container that the step refers into.
+// container returns '[' if the step is an array index, and '{' if it is an object key.
 func (s step) container() byte {
 	if s.inArray {
 		return '['
@@ -77,8 +77,9 @@ func parseIndex(path string) (s step, rest string, ok bool) {
 	return s, rest, closed && (rest == "" || rest[0] == '[')
 }
 
-// parseKey parses a key up to the next dot or bracket outside backticks. It must be spelled as in
-// JSON, but without \u escapes.
+// parseKey parses the object key at the start of path, and returns the rest of the path. The key
+// ends at the first dot or opening bracket that isn't enclosed in backticks. Special characters
+// must be escaped as in a JSON string, but \u escapes are not allowed.
 func parseKey(path string) (s step, rest string, ok bool) {
 	end, next := len(path), len(path)
 	quoted, escaped := false, false

@@ -74,9 +74,9 @@ type cursor struct {
 	// count is the number of entries before the current one. levels is the greatest nesting depth
 	// among their values.
 	count, levels int
-	// end is set when next returns false. It is the index just after the container, or 0 if the
-	// JSON is invalid. After next has reached the container's end, entry and value still refer to
-	// its last entry.
+	// end is set once [cursor.next] has returned false. It is the offset just after the closing
+	// bracket, or 0 if the JSON is invalid. The fields entry and value then still point at the last
+	// entry.
 	end int
 }
 
