@@ -18,26 +18,34 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// phases carries out the decisions of one round in three phases: it closes streams on all nodes,
-// then sets states and deletes copies, and then opens streams. A node that fails in one phase is
-// skipped in the later phases, and so is every vbucket that depends on that node.
+// phases carries out the decisions that one round of repair has made for a bucket's vbuckets. It
+// works in three phases, and finishes each on all nodes before it begins the next:
+//  1. Close the unwanted streams.
+//  2. Set the states of the copies, and delete surplus copies.
+//  3. Open the missing streams.
+//
+// If a phase fails on a node, the later phases skip that node, and every vbucket that depends on
+// it.
 type phases struct {
 	*poll
 	decisions []Decision
-	// retained has the streams that the first phase keeps open. For each node, it maps a vbucket to
-	// the stream's producer. Every later [workercmd.ApplyStates] must list them again, because that
-	// command closes all streams that it doesn't list.
+	// retained lists the streams that [phases.closeStreams] leaves open. It maps each consuming node
+	// and vbucket to the stream's producer. A [workercmd.ApplyStates] command closes every stream
+	// that it doesn't list, so each later command has to repeat this list.
 	retained map[string]map[uint16]string
 	// broken has the nodes on which a phase has failed. It is unknown which parts of the failed
 	// command have taken effect there.
 	broken engineconn.Failed
 	// opened are the restarted nodes on which [phases.admit] has admitted clients.
 	opened []string
-	// refused lists the restarted nodes on which [phases.admit] couldn't admit clients, because the
-	// engine refuses admission until it loads the bucket again: see refused.go.
+	// refused lists the restarted nodes on which [phases.admit] has failed to enable client traffic.
+	// Their engines couldn't write to disk during warm-up, and won't serve clients until they load
+	// the bucket again: see refused.go.
 	refused []string
-	// defers makes [phases.setStates] put off the promotions that depend on whether a restarted
-	// node can be admitted. The caller must then call [phases.promoteDeferred]: see deferred.go.
+	// defers makes [phases.setStates] postpone a promotion if the new active would need a replica on
+	// a restarted node for its majority. That node may turn out to be unable to serve, which changes
+	// the topology to use: see deferred.go. The caller must finish these promotions with
+	// [phases.promoteDeferred].
 	defers bool
 	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that
 	// take longer are opened in the background: see [workercmd.OpenStreams].Patience. If it is 0,
@@ -46,8 +54,9 @@ type phases struct {
 	// closeOnlyIfNeeded makes [phases.closeStreams] skip the nodes that have no stream to close,
 	// which saves a round trip.
 	closeOnlyIfNeeded bool
-	// awaitsPromotions makes each node wait for the promotions in other buckets before it sets this
-	// bucket's topologies: see apply_order.go.
+	// awaitsPromotions gives priority to promotions when several buckets are failed over at once.
+	// This bucket's existing actives then only get their new topologies after their node has promoted
+	// its replicas in the other buckets: see apply_order.go.
 	awaitsPromotions bool
 }
 
@@ -55,9 +64,11 @@ func (p *poll) phases(decisions []Decision) *phases {
 	return &phases{poll: p, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
-// closeStreams closes the unwanted streams. It must be the first phase, because the next phase may
-// give an empty active to an engine that has lost its copy. If a replica's worker then restored its
-// old stream from that engine, the replica would be rolled back to zero.
+// closeStreams closes the streams that the decisions don't want.
+//
+// This must happen before any state is set. If an engine has lost its active, the next phase may
+// create an empty one in its place. A replica that reconnected its old stream to that empty active
+// would be rolled back to zero.
 func (p *phases) closeStreams(ctx context.Context) {
 	for _, node := range p.ready {
 		p.retained[node] = map[uint16]string{}
@@ -72,7 +83,8 @@ func (p *phases) closeStreams(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// retainsAll reports whether a node has answered, and may keep all of its streams.
+// retainsAll reports whether a node is known to have no stream that must be closed. That is unknown
+// if the node hasn't answered the poll, so the result is then false.
 func (p *phases) retainsAll(node string) bool {
 	answer, answered := p.answers[node]
 	for _, streams := range []map[uint16]string{answer.Streams, answer.Wanted} {
@@ -85,9 +97,12 @@ func (p *phases) retainsAll(node string) bool {
 	return answered
 }
 
-// retain adds the streams of one vbucket to those that stay open. Normally these are the streams
-// that the decision asks for. A held vbucket keeps the streams that are up or being restored,
-// except those into a copy that may be stale.
+// retain adds a vbucket's streams to the list of streams that must not be closed. Normally these
+// are the streams in the decision.
+//
+// A decision that leaves the vbucket unchanged lists no streams. The vbucket then keeps its current
+// streams, including those that are reconnecting. The exception is a stream into a copy that may
+// have to be rebuilt from scratch: see [poll.mayBeStale].
 func (p *phases) retain(d Decision) {
 	if d.Hold == nil {
 		for _, s := range d.Streams {
@@ -150,17 +165,16 @@ func (p *phases) setStates(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// rememberPromotions is called after a node has applied the given states. For each copy that has
-// become active while some of its data was not on disk yet, it records the seqno that the copy had
-// reached. That is needed because the engine's failover log starts the new branch at the last
-// persisted seqno, which is too low: see [Promotions].
+// rememberPromotions records the seqnos at which a node has just promoted its copies to active, so
+// that their failover logs can be corrected later. An engine starts the new log entry at the last
+// persisted seqno, which is too low if the copy has more data in memory: see [Promotions]. So only
+// copies with unpersisted data are recorded.
 //
-// It skips a copy that has less data now than in the poll. That copy's engine has restarted with
-// only the persisted data, so its failover log is correct.
-//
-// It treats a copy of an ephemeral bucket as having nothing on disk, although such a copy is
-// reported as fully persisted. The reason is that engine 7.6 always starts the new branch of an
-// ephemeral copy at seqno 0.
+// There are two special cases:
+//   - A copy that has less data now than before its promotion is skipped. Its engine has restarted
+//     with only the persisted data, so its log is correct.
+//   - A copy in an ephemeral bucket counts as having persisted nothing, whatever it reports. Engine
+//     7.6 always starts such a copy's new log entry at seqno 0.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	hasNoDisk := p.MayBeEphemeral != nil && p.MayBeEphemeral(ctx, p.bucket)
@@ -174,8 +188,8 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 			promoted = append(promoted, s.VB)
 		}
 	}
-	// If a failover log can't be read, no seqno is recorded for that copy. Later decisions then use
-	// the engine's log without a correction.
+	// The error can be ignored. If a copy's failover log can't be read, its promotion just isn't
+	// recorded, and later decisions use the log as the engine reports it.
 	histories, _ := p.readHistories(ctx, node, promoted)
 	for i, vb := range promoted {
 		if history := histories[i]; len(history.Entries) > 0 && history.High >= copies[vb].Complete {
@@ -184,14 +198,15 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 	}
 }
 
-// openStreams is the last phase, and opens the streams that the decisions ask for. It skips the
-// vbuckets that involve a node on which an earlier phase has failed, because that node's copy may
-// still be active, and an active must not get a stream.
+// openStreams is the last phase. It opens the streams that the decisions ask for, and reports
+// whether any of them was refused because it would have rolled a replica back.
 //
-// An active may have been killed since the copies were compared, and may have come back with less
-// data than its replicas. So the first attempt to open a stream isn't allowed to roll a copy back.
-// openStreams reports whether a stream was refused for that reason. The caller then has to compare
-// the copies again, and only the next attempt may roll the copy back.
+// The first attempt to open a stream never allows a rollback, because the active may have crashed
+// and lost data since the copies were compared. After a refusal, the caller must compare the copies
+// again. The second attempt then allows the rollback.
+//
+// A vbucket is skipped if an earlier phase has failed on one of its nodes. That node's copy may
+// still be active, and nothing may be streamed into an active.
 func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	wanted := map[string]*streams{}
 	for _, d := range p.decisions {
@@ -234,8 +249,8 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 		}
 		for _, vb := range into.refused {
 			if p.result.Held[vb] != nil {
-				// Don't allow this rollback in the next round. The decision has left the vbucket
-				// unchanged without comparing its copies, so the rollback might lose data.
+				// This vbucket was left unchanged, and its copies haven't been compared. A rollback might
+				// lose data, so don't allow one in the next round either.
 				continue
 			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
@@ -244,22 +259,22 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	return refused
 }
 
-// mayConnect reports whether streams from or to a node may be opened. The node must be prepared for
-// the epoch, and must not be known to refuse clients. A replication with a restarted node would
-// only wait until that node admits clients.
+// mayConnect reports whether streams from or to a node may be opened. Two conditions apply:
+//   - The node's worker has accepted this run's epoch: see [run.prepare].
+//   - The node isn't known to have client traffic disabled, as it has after a restart. A connection
+//     to such a node would only wait until traffic is enabled.
 func (p *phases) mayConnect(node string) bool {
 	answer, answered := p.answers[node]
 	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
-// streamsOf returns the streams to open for a vbucket. Normally these are the streams of its
+// streamsOf returns the streams to open for a vbucket. Normally these are the streams in its
 // decision.
 //
-// The exception is a vbucket that is held (left unchanged) only because one replica doesn't answer.
-// Its decision lists no streams, but its other replicas should keep replicating. Most of them need
-// no help, because a worker restores the streams that it knows of by itself. But a worker that has
-// just been started knows of none. So streamsOf returns the streams for the replicas on such
-// workers.
+// If one replica doesn't answer, the decision leaves the vbucket unchanged, and lists no streams.
+// But the other replicas should keep replicating. A node's worker usually takes care of that, by
+// reopening the streams that it was told about earlier. A newly started worker hasn't been told
+// about any, so streamsOf returns the streams for the replicas on its node.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -276,13 +291,15 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	return streams
 }
 
-// streams lists the streams that [phases.openStreams] opens into one node, and records the outcome.
-// The fields resume and open each map a vbucket to its producer.
+// streams describes the streams that [phases.openStreams] opens into one node, and the outcome of
+// opening them.
 type streams struct {
-	// The field resume has the streams that are refused if they would roll their copy back. The
-	// field open has the streams that were refused for that reason in an earlier round, and may now
-	// roll their copy back. Even so, a rollback only happens if the producer hasn't restarted since
-	// before the copies were compared.
+	// Both fields map a vbucket to the producer of its stream. They differ in whether the stream may
+	// roll back this node's copy:
+	//   - The streams in the field resume may not. They are refused if they need a rollback.
+	//   - The streams in the field open may, because they were refused in an earlier round, and the
+	//     copies have been compared again since. The rollback is still refused if the producer has
+	//     restarted since that comparison began.
 	resume, open map[uint16]string
 	// refused lists the vbuckets whose streams the worker has refused, because they would have
 	// rolled a copy back.
@@ -368,8 +385,7 @@ func (p *phases) admit(ctx context.Context) {
 			case d.Hold != nil, p.mustSkip(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
-				// The decision isn't final, and the next round may still demote this active. So
-				// don't let clients use its node yet.
+				// The next round may still demote this active, so keep clients away from its node for now.
 				delete(refusing, node)
 			}
 		}
@@ -391,21 +407,19 @@ func (p *phases) admit(ctx context.Context) {
 	p.refused = lists.Keep(p.ready, func(node string) bool { return errors.Is(failed[node], errAdmissionRefused) })
 }
 
-// awaitedAdmission reports whether another round is needed because this round has let clients into
-// a restarted node. Two kinds of work have to wait for that:
-//
-//   - Deleting stale replicas, so that they can be rebuilt. That is only done while their active
-//     serves clients.
-//   - Putting the node's replicas back into their actives' topologies, if they were left out
-//     because the node had refused to let clients in.
+// awaitedAdmission reports whether enabling client traffic on a restarted node, in this round, has
+// unblocked work for another round. There are two kinds of such work:
+//   - Deleting the replicas that have to be rebuilt from scratch. A replica is only deleted while
+//     its active serves clients.
+//   - Adding the node's replicas back to their actives' topologies. They were left out if an
+//     earlier attempt to enable traffic on the node had failed.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
 	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0
 }
 
-// admitOn lets clients into a restarted node. The argument undecided lists the vbuckets that this
-// round couldn't repair, and whose copies on the node are active. Those copies may be outdated, so
-// admitOn first sets them to dead.
+// admitOn enables client traffic on a restarted node. First it sets the node's copies of the given
+// vbuckets to dead. These are actives that this round couldn't repair, and that may be outdated.
 func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) error {
 	if err := p.silent[node]; err != nil {
 		// The node has failed or restarted since the poll, so the decisions have ignored its

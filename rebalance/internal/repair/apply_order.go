@@ -60,9 +60,11 @@ func (p *pendingPromotions) await(ctx context.Context, node string) {
 	}
 }
 
-// applyInOrder sends a command to a node. It puts the entries that change a copy's state before the
-// entries that only set a topology. In a failover, it sends those two parts separately, and waits
-// for the promotions of other buckets in between.
+// applyInOrder sets the states and topologies of a node's copies. State changes, such as
+// promotions, are the more urgent, so they go before the changes that only set a topology.
+//
+// In a failover, the two kinds are sent as separate commands. Between them, applyInOrder waits for
+// the node to promote its copies in the other buckets too.
 func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.ApplyStates) error {
 	var states, topologies []workercmd.CopyState
 	for _, s := range c.States {
@@ -80,8 +82,8 @@ func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.Appl
 	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
 	p.promoting.remove(p.bucket, node)
 	if errors.As(err, new(*dcp.ApplyError)) {
-		// The command has only failed for some vbuckets. Go on as the worker would if both parts
-		// were one command: still set the topologies, but delete no copy.
+		// The first command has failed for some vbuckets only. React as the worker does to a partial
+		// failure within one command: still set the topologies, but delete no copy.
 		c.Delete = nil
 	} else if err != nil {
 		return err

@@ -10,13 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// beginBranches starts a new branch (an entry in the failover log) on each node that has restarted
-// after a clean stop, and is about to let clients in. One active on each node is enough.
+// beginBranches leaves a marker in the files of each node that has restarted after a clean stop,
+// before the node serves clients again. The marker is a new entry (a branch) in the failover log of
+// one of the node's actives.
 //
-// The new branch shows at the node's next start that its files are current. If nobody writes to the
-// node, it would otherwise come back with the same data and branches as this time. That looks just
-// as if its earlier files had been put back, so its copies couldn't be trusted until they had been
-// compared with those on the other nodes: see insync/unchanged.go.
+// At the node's next restart, the marker proves that its files are the latest ones. Without it, a
+// node that got no writes in between would come back with exactly the same data and logs as this
+// time, just as if somebody had put its earlier files back. Its copies would then have to be
+// compared with the other nodes' copies before they could be trusted: see insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {
@@ -30,13 +31,13 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether [phases.beginBranches] may add an entry to the failover log of the
-// active in the given decision. The active's node must need such an entry, and the vbucket must
-// need no repair.
-//
-// In addition, all of the active's changes must be in complete snapshots on disk. The engine starts
-// the new branch at the end of the last such snapshot, so replicas that have later changes would be
-// rolled back.
+// mayBranch reports whether a decision's active is a suitable copy for [phases.beginBranches] to
+// add a failover log entry to. It is if all of these are true:
+//   - The active's node has restarted, and still needs such an entry.
+//   - The vbucket needs no repair.
+//   - All of the active's changes are in complete snapshots on disk. The engine starts the new
+//     entry at the end of the last such snapshot, so replicas with later changes would be rolled
+//     back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()
 	answer := p.answers[node]

@@ -29,9 +29,9 @@ type Options struct {
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
 	// That data is saved first.
 	Discard []string
-	// MustSave says what happens to a diverged copy on a node in Discard, if the saving of changes
-	// is not set up for that node. If MustSave is set, the copy is kept and the run fails.
-	// Otherwise the copy is deleted without being saved.
+	// MustSave applies when a copy on a node in Discard has data that the active lacks, but the node
+	// isn't set up for saving that data. If MustSave is true, the copy is kept and the run fails. If
+	// it is false, the copy is deleted without being saved.
 	MustSave bool
 	// Replaced lists the nodes that were failed over earlier: see [Case].Replaced.
 	Replaced []string
@@ -40,10 +40,13 @@ type Options struct {
 	ConnectTimeout time.Duration
 }
 
-// maxRounds limits the rounds of a run. Two rounds are normal if a second active has to be demoted,
-// or a new active promoted, before the rest can be repaired. A restarted active that has diverged
-// takes three more rounds: to save its changes, to delete its copy, and to create the new copy.
-// Deleting a stale copy takes one more too.
+// maxRounds limits how often one repair may poll the nodes, decide and act. Some repairs need
+// several of these rounds:
+//   - It takes two if a second active has to be demoted, or a replica promoted, before the rest can
+//     be repaired.
+//   - It takes three more if a restarted active has diverged from its replicas: one each to save
+//     its changes, to delete the copy, and to create it again.
+//   - It takes one more if an outdated replica has to be deleted and rebuilt.
 const maxRounds = 8
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
@@ -93,10 +96,10 @@ func (r *run) repair(ctx context.Context) {
 
 // needsNoRepair polls the servers, and reports whether there is nothing to repair.
 //
-// It only passes the answers to the bucket's [insync.Tracker] if all copies match the map. A
-// mismatch may mean that a node has been given another node's files, and the tracker would then be
-// misled about which copies are in sync. Only a full round of repair checks for such files, so the
-// answers are left to that round.
+// If all copies match the map, it also passes the answers to the bucket's [insync.Tracker], which
+// records which copies are in sync. Otherwise it doesn't, because the cause may be that a node was
+// started with another node's files. Such answers would mislead the tracker, and only a full repair
+// checks for that mistake.
 func (r *run) needsNoRepair(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
@@ -154,9 +157,9 @@ func topologiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool
 	return true
 }
 
-// createAgain creates the bucket on the servers that answer but don't have it, for example because
-// they came back with an empty disk. After that, their copies are handled like any other missing
-// copy.
+// createAgain creates the bucket on the servers that are up but no longer have it, for example
+// because they came back with an empty disk. The rest of the repair then treats their lost copies
+// like any other missing copies.
 func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
 	bucketless := lists.Keep(slices.Sorted(maps.Keys(failed)), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
@@ -212,17 +215,17 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	again = again || p.awaitedAdmission()
 	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 {
-		// Leave the streams to the next round. Clients may be waiting for that round, and a stream
-		// over a hung link would delay it.
+		// Another round is needed, and clients may be waiting for it. Opening streams now could delay
+		// it if a connection hangs, so let that round open them.
 		return true
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	// Normally a run stops once a phase has failed on some node. The exception is that a stream was
-	// refused because it needs a rollback. Such a stream never involves the failed node, so another
-	// round can still open it.
+	// If a phase has failed on some node, the run normally makes no further round. But it does if a
+	// stream was refused because it needs a rollback. Such a stream never involves the failed node,
+	// so the next round can still open it.
 	return refused || (again && len(p.broken) == 0)
 }
 
@@ -256,16 +259,17 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	return all
 }
 
-// end ends a repair, and releases the bucket's workers from the run's epoch.
+// end finishes a repair, and tells the bucket's workers that the run's epoch is over.
 //
-// If nothing is left to repair, it also cleans up the store. It clears the target map of the last
-// rebalance. And it removes the entries (see [diverged.Mark]) that were stored to save the changes
-// of diverged copies, because those copies have now been deleted.
+// If everything has been repaired, it also removes two kinds of leftover from the store:
+//   - The target map of the last rebalance.
+//   - The markers that were stored while the changes of diverged copies were being saved (see
+//     [diverged.Mark]). Those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
-	// If the run has changed states or let clients into a node, poll again, so that the tracker
-	// learns the result. There are two reasons. If the tracker hasn't seen the new actives, it
-	// would mistake a clean stop of their engine for a crash. And once clients can write, a replica
-	// without a stream falls behind, which the tracker has to record.
+	// If the run has changed any states, or enabled client traffic on a node, poll once more to
+	// update the tracker of in-sync copies. The tracker must see the new actives, or it would later
+	// mistake a clean stop of their engine for a crash. It must also see any replica that has no
+	// stream, because that replica falls behind as soon as clients write.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
@@ -279,11 +283,11 @@ func (r *run) end(ctx context.Context) {
 	r.Maps.Changed(r.bucket)
 }
 
-// Resume opens a bucket's missing streams, and repairs nothing else. A manager that starts while
-// repairs aren't allowed calls it, so that replication continues.
+// Resume opens a bucket's missing streams, and repairs nothing else. It keeps replication going
+// when a manager starts at a time at which repairs aren't allowed.
 //
-// Resume skips a vbucket if it needs any other repair, or if a node in its chain doesn't admit
-// clients.
+// Resume skips a vbucket if it needs any other repair, or if a node in its chain has client traffic
+// disabled.
 func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	run := r.begin(bucket)
 	if run.open(ctx) && run.check(run.claim(ctx, "janitor")) {
@@ -299,9 +303,9 @@ func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 func (p *poll) resume(ctx context.Context) {
 	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
 	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
-		// An interrupted failover may have recorded a replica as excluded from its active's
-		// topology, although the topology still names it. Once that replica has a stream, it
-		// confirms durable writes again. So first record that the active may rely on it.
+		// The streams that are about to be opened let the replicas confirm durable writes again, so
+		// record that first. The tracker may believe otherwise: an interrupted failover can record that
+		// a replica is out of its active's topology, without ever changing that topology.
 		for _, d := range sound {
 			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}
@@ -310,14 +314,11 @@ func (p *poll) resume(ctx context.Context) {
 	}
 }
 
-// needsRepair reports whether a vbucket needs any repair other than opening its streams.
-// [Repairer.Resume] skips such a vbucket.
-//
-// Two harmless deviations from the map are ignored:
-//
-//   - A leftover copy on a node outside the chain.
-//   - A topology that omits some members of the chain, such as a replica that was taken out of it
-//     for not answering.
+// needsRepair reports whether a vbucket needs more than having its streams opened, in which case
+// [Repairer.Resume] skips it. These differences from the map are harmless, and don't count:
+//   - A node outside the chain has a leftover copy.
+//   - The active's topology lacks some of the chain's replicas, for example one that was removed
+//     because it didn't answer.
 func (p *poll) needsRepair(d Decision) bool {
 	chain := p.doc.Map[d.VB]
 	matters := func(a Action) bool {

@@ -33,19 +33,23 @@ type Decision struct {
 	// have data that the active lacks.
 	Kept []string
 	// Discarded lists the nodes whose copies are deleted although they have data that the active
-	// lacks. A copy is only discarded if the caller has allowed it, or if its extra data consists
-	// of changes that a restarted engine made before clients were admitted. The caller has to save
-	// that data before it carries out the decision.
+	// lacks. The caller must save that data before it carries out the decision.
+	//
+	// A node is only listed if it is in [Case].Discard, or if the extra data is what its engine wrote
+	// after a restart, before client traffic was enabled.
 	Discarded []string
-	// Stale lists the nodes whose copies must be rebuilt from scratch: see decision_stale.go. If
-	// such a node is a replica in Chain, it gets no stream, and an action deletes its copy once the
-	// active serves clients. Otherwise the node is one of [Case].Reserved, and the move that needs
-	// the copy deletes it.
+	// Stale lists the nodes whose copies can't safely catch up, and must be rebuilt from scratch: see
+	// decision_stale.go. Who deletes such a copy depends on its node:
+	//   - If the node is a replica in Chain, one of the Actions deletes the copy once the active
+	//     serves clients. Until then the copy gets no stream.
+	//   - Otherwise the node is joining the bucket (see [Case].Reserved). The move that would have
+	//     reused the copy deletes it.
 	Stale []string
 }
 
-// demotes reports whether the decision only demotes an active, so that the next decision can
-// compare copies that no longer change.
+// demotes reports whether the decision sets an active to dead. Such a decision is only a first
+// step. It stops the writes to that copy, so that the next decision can compare the copies
+// reliably.
 func (d *Decision) demotes() bool {
 	return slices.ContainsFunc(d.Actions, func(a Action) bool { return a.State == mcbp.VBucketDead })
 }
@@ -60,22 +64,23 @@ type Action struct {
 	Topology [][]string
 }
 
-// Decide returns the changes that bring the copies of a vbucket in line with the map. If the map
-// and the copies disagree about the active, the active copy wins and the chain is changed, because
-// a completed takeover must not be undone. In everything else the map wins. If the changes could
-// lose data, the vbucket is held.
+// Decide works out how to bring a vbucket's copies in line with the map.
 //
-// Decide makes three guarantees. First, even if only some of the actions are carried out, there is
-// at most one active, unless there were several before.
+// Usually the copies are changed to match the map. But if a different copy is active than the map
+// says, the map's chain is changed instead, because a completed takeover must not be undone. If the
+// changes could lose data, Decide leaves the vbucket unchanged, and returns a decision with a
+// [Hold].
 //
-// Second, a copy with data that the active lacks is only deleted in these cases:
+// Decide makes three guarantees. First, it never creates a second active, even if only some of its
+// actions are carried out.
 //
-//   - The data consists of plain writes that the active itself once had, and has lost.
+// Second, it only deletes a copy with data that the active lacks in these cases:
+//   - The data consists of non-durable writes that the active itself once had, and has lost.
 //   - The data consists of durable writes that never succeeded.
 //   - The copy is listed in [Decision].Discarded.
 //
-// Third, once a decision without Again has been carried out in full, deciding again gives the same
-// chain and no actions.
+// Third, a decision is final unless [Decision].Again is set. Once it has been carried out in full,
+// another call returns the same chain and no actions.
 func Decide(c Case) Decision {
 	v := newView(c)
 	decision, hold := v.decide(c.Unfenced)
@@ -138,15 +143,13 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others. Fall back to the copy that the map names as active.
-		// The replicas then lose any plain writes that this copy lacks.
+		// No copy has the data of all others, so fall back to the map's active. The replicas will lose
+		// any non-durable writes that this copy lacks.
 		//
-		// The copy has to meet two conditions:
-		//
-		//   - It has the data of all dead copies. A dead copy may have been active, and have
-		//     acknowledged writes to clients.
-		//   - It has the durable writes that the replicas have confirmed, because those may have
-		//     been acknowledged too.
+		// That is only acceptable if the copy has everything else that may have been acknowledged to
+		// clients:
+		//   - All data of the dead copies, because a dead copy may have been active.
+		//   - All durable writes that the replicas have confirmed.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -165,20 +168,19 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	return v.apply(best, chain)
 }
 
-// decideWithoutData decides on a vbucket that has no active, and no data on any node of its chains.
-// The argument holders lists the servers outside the chains that do have data. The first matching
-// case decides:
-//
-//   - A node has come back after a handover, and its old copy has the data of all holders. That
-//     copy becomes the active, because it is better than an empty one.
-//   - Some server outside the chains has data. The vbucket is left unchanged, because it is unknown
-//     how old that data is.
+// decideWithoutData decides on a vbucket that has no active, and no data on any node of its current
+// or fast-forward chain. The caller passes the other servers that do have data. The first matching
+// case applies:
+//   - A node has returned from a planned stop (a handover), and its old copy has all the data of
+//     those servers. That copy becomes the active, since it is better than an empty one.
+//   - Some server outside the chains has data. The vbucket is left unchanged, because the age of
+//     their data is unknown.
 //   - The chain is empty. The vbucket is left unchanged.
-//   - The active's copy has vanished, but a node that left in a handover, and is still away, may
-//     have an old copy. An empty slot in the chain is the sign that the node may have been a
-//     member. The whole chain is then emptied to wait for that node, so that nothing recreates the
-//     vbucket without an operator's consent.
-//   - Otherwise the node that the map names as active gets an empty active.
+//   - The active's copy has vanished, a node is still away after a handover, and the chain has an
+//     empty slot, which may have been that node's. The node may return with a copy, so the whole
+//     chain is emptied to wait for it. Nothing then recreates the vbucket without an operator's
+//     consent.
+//   - Otherwise an empty active is created on the node that the map names.
 func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
 	old, hold := v.pick(returned, holders)
@@ -201,16 +203,15 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 }
 
 // pickMember chooses the node whose copy is to become active, or returns "" if no choice is safe.
-// The argument holders lists all servers that have data of the vbucket. The argument candidates
-// lists those of them that are in the current or the fast-forward chain.
+// The holders are all servers that have data of the vbucket. The candidates are the holders that
+// are in the current or the fast-forward chain.
 //
-// It tries three kinds of copy in turn:
-//
+// In order of preference, it chooses:
 //  1. A candidate that has the data of all holders.
-//  2. A replica or pending copy outside the chains that has the data of all holders. A move may
-//     have been building that copy, so it may have the last writes.
-//  3. A candidate that is in sync, and has the data of all holders except the replicas that were
-//     taken out of the topology: see [view.isExcluded].
+//  2. Another holder that has the data of all holders, if its copy is a replica or pending. A move
+//     may have been building that copy, so it may have the latest writes.
+//  3. A candidate that is in sync, and only lacks data of replicas that were removed from the
+//     active's topology. Such data needn't be kept: see [view.isExcluded].
 func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	best, hold := v.pick(candidates, holders)
 	if hold != nil || best != vbmap.Undefined {
@@ -233,11 +234,12 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Another copy has more data than the active. For now, only set the active to dead, so that
-		// the next decision can compare copies that no longer change.
+		// Another copy has more data than the active, and should replace it. This decision only sets
+		// the active to dead. That stops the writes, so that the next decision can compare the copies
+		// reliably.
 		//
-		// That decision can only choose an active if some member of the chain has data. So if the
-		// better copy isn't a member, use a chain that names the demoted copy.
+		// The next decision can only choose an active if some node in the chains has data. So if the
+		// better copy is outside the chains, make sure that the demoted copy is in the new chain.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -251,13 +253,14 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan takes the node with a vbucket's only active copy. It returns a node whose copy has all
-// of that active's data and more, or "" if there is none. Such a copy exists if the active's engine
-// was killed or given older files, and came back with less data than its replicas.
+// betterThan checks whether a vbucket's only active has lost data, as happens if its engine was
+// killed or started with older files. It returns a node whose copy has all of the active's data and
+// more, or "" if there is none.
 //
-// If clients have written to the active since it came back, each side has data that the other
-// lacks, so no copy is better. betterThan then returns a [Hold] for a conflict if the active lacks
-// durable writes that a member of the chains has confirmed.
+// If clients have written to the active since it lost the data, the active and its replicas each
+// have something that the other lacks, so no copy is better. If the lost data includes durable
+// writes that a node in the current or fast-forward chain has confirmed, betterThan reports that as
+// a conflict, by returning a [Hold].
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -268,10 +271,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// Also compare the active with the copies outside the chains. A move may have been building
-		// such a copy, so it may have writes that the active has lost. But don't do that for an
-		// empty active. An outdated leftover copy would have more data too, and couldn't be told
-		// from a newer one.
+		// Compare the active with the copies outside the chains too. A move may have been building one
+		// of them, so it may have writes that the active has lost. This is skipped for an empty active,
+		// because then even a long outdated leftover copy would look better.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -285,8 +287,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 				ahead = append(ahead, node)
 			}
 			if slices.Contains(members, node) {
-				// Only a copy in the chains can cause a conflict, because only such a copy would be
-				// rolled back. A copy outside the chains is simply kept if it has diverged.
+				// Only copies in the chains are checked for a conflict, because only they would be rolled
+				// back to match the active. A copy outside the chains just keeps its extra data.
 				named = append(named, node)
 			}
 		case unread:
@@ -304,12 +306,11 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained takes the node with a vbucket's only active copy, and the chain that the vbucket
-// is going to get. It returns the members whose copies may have acknowledged writes that this
-// active lacks.
+// mustBeContained returns the nodes whose data a vbucket's only active must have in order to stay
+// active. It is given the active's node, and the vbucket's future chain.
 //
-// The active may only stay active if it has all the data of those members. Otherwise the writes
-// would be lost when their copies are rolled back or deleted.
+// These are the nodes, in the current or fast-forward chain, that may have acknowledged writes that
+// the active lacks. Such writes would be lost when their copies are rolled back or deleted.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -327,13 +328,13 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 }
 
 // decideSeveralActive decides on a vbucket that has several active copies. It keeps the active that
-// has the data of all others, and holds the vbucket if there is none. The other actives are only
-// demoted for now, because clients may still be writing to them. The next poll then shows their
-// final contents.
+// has the data of all the others. If none has, it leaves the vbucket unchanged. The other actives
+// are only set to dead for now, because clients may still be writing to them. The next poll shows
+// their final contents.
 //
-// There is one exception, which comes first. If an active is on a node that was failed over
-// earlier, it is demoted in favour of the map's active, whatever data it has. A failover is never
-// undone to preserve the writes of a node that was cut off.
+// But first it looks for an active on a node that was failed over earlier. That copy always loses
+// to the map's active, whatever data it has. A failover is never undone to save the writes that a
+// cut-off node has accepted.
 func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
 	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 &&
 		actives[0] == v.chain.Active() {
@@ -388,9 +389,9 @@ func (v *view) isSwap() bool {
 	return slices.Equal(sorted(v.chain.Members()), sorted(v.fastForward.Members()))
 }
 
-// fastForwardReady reports whether all replicas of the fast-forward chain are already in the
-// replica state. The old active may be one of those replicas. It also counts as ready if it is
-// dead, because that is the state in which a takeover leaves it.
+// fastForwardReady reports whether every replica that the fast-forward chain names is already in
+// the replica state. If the old active is to become one of those replicas, its copy may also be
+// dead, because a takeover leaves it in that state.
 func (v *view) fastForwardReady() bool {
 	return !slices.ContainsFunc(v.fastForward.Replicas(), func(node string) bool {
 		state := v.copies[node].State
@@ -398,8 +399,9 @@ func (v *view) fastForwardReady() bool {
 	})
 }
 
-// chainWithActive returns the chain with node as its active. The other members stay in the chain as
-// far as there are slots for them; copies with data come first.
+// chainWithActive returns the chain to use if the given node becomes the active. Normally the other
+// nodes of the current chain follow as its replicas, those with data first, until the chain is
+// full.
 func (v *view) chainWithActive(node string) vbmap.Chain {
 	switch {
 	case node == v.chain.Active():
@@ -411,12 +413,12 @@ func (v *view) chainWithActive(node string) vbmap.Chain {
 	return vbmap.Chain(lists.Union([]string{node}, v.withData(members), members)).Aligned(len(v.chain))
 }
 
-// apply returns the decision that gives a vbucket the given active and chain. It works out the
+// apply builds the decision once the vbucket's active and chain have been chosen. It works out the
 // action for each node, and the streams.
 //
-// It only deletes copies outside the chain if the new active is already in the active state. Until
-// then the new active may still fail, and those copies would be the only ones left. So after a
-// promotion they are left to the next round.
+// If the chosen active still has to be promoted, the decision deletes no copy outside the chain.
+// The promotion may fail, and those copies might then be the only ones left. The next round deletes
+// them.
 func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 	stale, hold := v.staleNodes(active, lists.Exclude(lists.Union(chain, v.reserved), active))
 	if hold != nil {

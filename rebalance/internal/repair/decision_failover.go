@@ -11,15 +11,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverCase is all that is known about one vbucket when the nodes in the field FailedOver are
-// failed over. Its copies are as the survivors have reported them, after their streams from those
-// nodes had ended.
+// FailoverCase describes one vbucket during a failover, and is the input of [DecideFailover]. The
+// surviving nodes have reported their copies after their streams from the failed-over nodes had
+// ended.
 type FailoverCase struct {
 	Case
 	// AllowUnsafe accepts any loss of data.
 	AllowUnsafe bool
-	// RiskDurable accepts the loss of the latest durable writes, provided that a survivor is in
-	// sync.
+	// RiskDurable allows a failover that may lose the latest durable writes, as long as one of the
+	// surviving copies is in sync.
 	RiskDurable bool
 	// Emptied means that the failed-over nodes are proven to have lost their copies, so waiting for
 	// them can't save any data. The best survivor then takes over, even if it lacks changes. If
@@ -32,15 +32,14 @@ type FailoverCase struct {
 	// failover should have ended those streams. It maps each such survivor to the node that it
 	// replicates from.
 	Fed map[string]string
-	// Lacks describes the acknowledged writes that all survivors may be missing: see
-	// insync.Tracker.Lacks.
+	// Lacks and Endangered describe two ways in which the failover could lose acknowledged writes.
+	// Each is nil if there is no such risk.
 	//
-	// Endangered is about an active that survives, but was itself promoted earlier. It describes
-	// the durable writes that this active has received from its predecessor, and has yet to commit.
-	// The active may abort them if the failover leaves its chain without a majority: see
-	// insync.Tracker.Endangered.
+	// Lacks is set if some writes may be missing from every surviving copy: see insync.Tracker.Lacks.
 	//
-	// Each field is nil if there is no such risk.
+	// Endangered is set if a surviving active may abort durable writes. These are writes that it
+	// received before it became active, and has yet to commit. It may abort them if the failover
+	// leaves its chain without a majority: see insync.Tracker.Endangered.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -58,18 +57,16 @@ type FailoverDecision struct {
 	Lost bool
 }
 
-// DecideFailover is like [Decide], but for a failover. The resulting chain no longer names the
-// failed-over nodes, and has as many slots as before. If the decision has a [Hold], the chain is
-// unchanged instead.
+// DecideFailover is like [Decide], but also removes the failed-over nodes from the vbucket's chain.
+// The chain keeps its number of slots. DecideFailover never deletes a copy.
 //
-// DecideFailover has three more rules than Decide:
+// It leaves the vbucket and its chain unchanged, and returns a decision with a [Hold], in two more
+// cases than Decide:
+//   - Acknowledged writes may be lost, according to c.Lacks or c.Endangered.
+//   - A new active is needed, but no surviving copy has the data of all the others.
 //
-//   - It holds the vbucket if c.Lacks or c.Endangered says that acknowledged changes may be lost.
-//   - It holds the vbucket if a new active is needed, and no survivor has the data of all others.
-//   - It never deletes a copy.
-//
-// If c.AllowUnsafe is set, the first two rules don't apply. c.RiskDurable and c.Emptied each waive
-// the first rule for certain losses: see [FailoverCase].
+// c.AllowUnsafe overrides both cases. c.RiskDurable and c.Emptied each override the first for
+// certain losses: see [FailoverCase].
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
@@ -127,8 +124,8 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 // isAffected reports whether the chain names a node that is failed over.
 func (c FailoverCase) isAffected() bool { return slices.ContainsFunc(c.FailedOver, c.Chain.Contains) }
 
-// isServing reports whether the chain's active is in the active state, has no known gap, and is not
-// being failed over.
+// isServing reports whether the vbucket can keep its active. That is so if the map's active isn't
+// being failed over, really is in the active state, and isn't suspected of missing any changes.
 func (c FailoverCase) isServing() bool {
 	active := c.Chain.Active()
 	_, incomplete := c.Gaps[active]
@@ -182,14 +179,14 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision}, hold
 }
 
-// promoteHalfBuilt decides on a vbucket whose remaining copies were all still receiving their first
+// promoteHalfBuilt decides on a vbucket whose surviving copies were all still receiving their first
 // snapshot. It promotes the copy that has received the most, if that is safe or the caller accepts
 // the loss.
 //
-// A part of a snapshot may lack documents of any age. So the promotion is only safe if the vbucket
-// was empty until a few seconds ago. The copy can then only lack the writes of those seconds. It
-// isn't enough that the copy counts as in sync, because it may have been rolled back to zero since
-// the last poll.
+// An incomplete snapshot may lack documents of any age. So the promotion is only safe if the
+// vbucket was still empty a few seconds ago, and therefore has no older documents. It isn't enough
+// that the last poll found the copy in sync, because the copy may have been rolled back to zero
+// since.
 func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	half := v.halfBuiltNodes()
 	best := v.mostAdvanced(half)
@@ -201,8 +198,9 @@ func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision, HalfBuilt: !safe}, hold
 }
 
-// declareLost decides on a vbucket whose members have no usable copy left. If the argument unsafe
-// is set, it empties the chain. Otherwise it returns the given hold.
+// declareLost gives up a vbucket that has no usable copy left on the nodes of its chains, by
+// emptying its chain. It only does so if the caller allows an unsafe failover. Otherwise it returns
+// the given [Hold], which leaves the vbucket unchanged.
 func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	if !unsafe {
 		return FailoverDecision{}, hold
@@ -225,8 +223,9 @@ func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Ho
 	return FailoverDecision{Decision: decision, Overruled: true}, hold
 }
 
-// mostAdvanced returns the node whose copy has the latest durable write. Ties are broken by the
-// complete seqno, then by the high seqno, and then by the order of the argument nodes.
+// mostAdvanced returns the node whose copy has the latest durable write. In a tie, it prefers the
+// copy whose last complete snapshot ends later, then the one with the higher seqno, and then the
+// node that is listed first.
 func (v *view) mostAdvanced(nodes []string) string {
 	return slices.MaxFunc(nodes, func(x, y string) int {
 		a, b := v.copies[x], v.copies[y]
@@ -247,13 +246,16 @@ type ReadmitCase struct {
 	Finding findings.Finding
 }
 
-// Readmit returns a vbucket's chain with its empty slots filled by old copies on the joining nodes.
-// As replicas, those copies resume where they left off. Call it before the next [Decide], which
-// deletes copies that are in no chain.
+// Readmit fills the empty slots in a vbucket's chain with joining nodes that still have an old
+// copy, and returns the new chain. These copies become replicas, and resume where they left off.
+// Call Readmit before the next [Decide], which would delete them for being in no chain.
 //
-// An old copy only qualifies if it has no data that the active lacks, isn't stale, and isn't named
-// by a finding. If the whole chain is empty, the old copy that has the data of all others becomes
-// its active.
+// An old copy is not reused in these cases:
+//   - It has data that the active lacks.
+//   - It can't safely catch up: see decision_stale.go.
+//   - It is mentioned in c.Finding, the record of copies that differ or are unreadable.
+//
+// If the whole chain is empty, the old copy that has the data of all the others becomes the active.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies, finding: c.Finding}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))
@@ -291,12 +293,12 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 }
 
 // canFollow reports whether an old copy may become a replica of the given active. It may not if it
-// has durable writes that the active lacks.
+// has durable writes that the active lacks, even uncommitted ones.
 //
-// The caller has already checked with [contains] that the active has the old copy's data, but that
-// check isn't enough. It ignores the uncommitted durable writes of a dead copy, because they are
-// known to have failed. Once the copy is a replica, the same writes would look as if they may have
-// succeeded. So canFollow compares the old copy as if it were a replica already.
+// This is stricter than the caller's check with [contains], which ignores the uncommitted durable
+// writes of a dead copy because they are known to have failed. On a replica, the same writes would
+// look as if they might have succeeded. So canFollow compares the old copy as if it were a replica
+// already.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

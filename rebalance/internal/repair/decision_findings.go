@@ -7,18 +7,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A finding records that the copies of a vbucket have different documents, or that one of them is
-// unreadable. Package findings then calls a copy good if it is readable, and its documents aren't
-// in doubt. It calls a copy protected if the active isn't good, and this copy may be better.
+// This file handles vbuckets whose copies were found to have different documents, or to be
+// unreadable. Package findings records such a result as a finding, and defines two terms:
+//   - A copy is good if it is readable, and its documents aren't in doubt.
+//   - A copy is protected if it may be better than an active that isn't good.
 //
-// This file makes repairs and failovers prefer good copies as actives, and keeps them from deleting
-// protected ones.
+// Repairs and failovers prefer a good copy as the active, and never delete a protected copy.
 
-// goodFirst sorts the candidates for a new active by preference, if the vbucket's copies were found
-// to differ or to be unreadable. First come the nodes whose copies are known to be good: see
-// package findings. Next come the nodes whose copies had the same documents as the active in that
-// comparison, because with such a copy, clients keep seeing the same documents. All other nodes
-// come last.
+// goodFirst sorts the candidates for a new active, best first. It only changes their order if a
+// comparison has found that the vbucket's copies differ or are unreadable. The order is then:
+//  1. Copies that are readable, and whose documents aren't in doubt. Package findings calls them
+//     good.
+//  2. Copies that had the same documents as the active in that comparison. With one of these,
+//     clients keep seeing the same documents.
+//  3. All other copies.
 func (v *view) goodFirst(nodes []string) []string {
 	if !v.finding.IsOpen() {
 		return nodes
@@ -26,22 +28,23 @@ func (v *view) goodFirst(nodes []string) []string {
 	return lists.Union(lists.Keep(nodes, v.finding.IsGood), lists.Keep(nodes, v.finding.EqualsBase), nodes)
 }
 
-// outranks reports whether the copy on the first node makes a better active than the copy on the
-// second node, although the second copy may have received more changes. Three conditions must hold:
-// the first copy is good and the second isn't, the first copy is in sync, and it lacks nothing but
-// plain writes. Any failover may lose the last plain writes, so those writes are no reason to
-// prefer a bad copy.
+// outranks reports whether the first node's copy makes a better active than the second node's, even
+// though the second may have received more writes. All of these must be true:
+//   - Only the first copy is good: readable, and with documents that aren't in doubt.
+//   - The first copy is in sync, and isn't in the middle of a snapshot.
+//   - The writes that the first copy lacks aren't durable. Any failover may lose the latest of
+//     those, so they are no reason to prefer a bad copy.
 //
-// The two copies' failover logs must have been read, if [contains] needs them.
+// The caller must have read any failover logs that [contains] needs to compare the two copies.
 func (v *view) outranks(node, other string) bool {
 	return v.finding.IsGood(node) && !v.finding.IsGood(other) &&
 		v.inSync(node) && !v.copies[node].Unfinished && lostTail(v.copies[node], v.copies[other])
 }
 
-// preferGood reconsiders the choice of a new active. The argument best is the node whose copy has
-// the data of all others. If that copy isn't good, preferGood looks for a candidate with a good
-// copy that has the same durable writes, and returns that candidate instead. If there is none, it
-// returns best.
+// preferGood keeps a failover from promoting a copy that may have wrong or unreadable documents. It
+// is given the node whose copy has the most data, and normally returns that node. But if that copy
+// is suspect, and a sound candidate has all the same durable writes, it returns that candidate
+// instead: see [view.outranks].
 func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
 	if v.finding.IsGood(best) {
 		return best, nil
@@ -59,13 +62,13 @@ func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
 	return heir, nil
 }
 
-// withoutUnbuildable removes from a chain the replicas that would have to be built from scratch,
-// but must not be. That only happens if the vbucket's copies were found to differ or to be
-// unreadable. A replica must then not be built from an unreadable active, nor overwrite a copy that
-// may be better than the active: see package findings.
+// withoutUnbuildable removes from a chain the replicas that would be harmful to build from scratch.
+// It only applies if the vbucket's copies were found to differ or to be unreadable: see package
+// findings. A replica must then not be built in two cases:
+//   - The active, which would be its source, is unreadable.
+//   - It would overwrite a copy that may be better than the active.
 //
-// The argument stale lists the nodes whose copies can't resume their streams, as in
-// [Decision].Stale.
+// The caller passes the nodes whose existing copies would have to be rebuilt: see [Decision].Stale.
 func (v *view) withoutUnbuildable(chain vbmap.Chain, stale []string) vbmap.Chain {
 	if !v.finding.IsOpen() {
 		return chain

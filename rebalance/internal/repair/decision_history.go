@@ -20,9 +20,9 @@ type Copy struct {
 	// of its last complete snapshot.
 	Unfinished bool
 	Complete   uint64
-	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted
-	// if the copy is active. While a replica waits for its disk, the value is an upper bound: see
-	// [workercmd.Copy.LastDurable].
+	// HighPrepared is the seqno of the copy's last durable write: the last that an active has
+	// accepted, or that a replica has confirmed. It may be too high while a replica waits for its
+	// disk: see [workercmd.Copy.LastDurable].
 	HighPrepared uint64
 	// Visible is the seqno of the last change that clients can read, or 0 if unknown.
 	Visible uint64
@@ -37,39 +37,41 @@ type Copy struct {
 	FailoverLog []kv.FailoverEntry
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
-	// Unadmitted means that the copy came back from a restart as an active, and hasn't been
-	// compared with the other copies since.
+	// Unadmitted means that the copy was loaded as an active when its engine restarted, and hasn't
+	// been compared with the other copies since. Loaded is then the last seqno that was in the copy's
+	// file.
 	//
-	// The field Loaded is then the last seqno that the engine found in the copy's file. The copy
-	// may have later changes, such as expirations. But the engine has made those before the manager
-	// let clients in, and before it had any streams, so no other copy has them.
+	// The engine may have made further changes since, such as expirations. No other copy has those,
+	// because the node has had neither streams nor client traffic enabled since the restart.
 	Unadmitted bool
 	Loaded     uint64
-	// ResumesFrom, HasLowerTTL and MarkedStale decide whether the copy is stale: see
-	// decision_stale.go. They are only set for a copy that is outside the chain, or is not in sync.
+	// ResumesFrom is the lowest seqno from which the copy can resume its stream without missing a
+	// deletion whose tombstone has been purged.
 	//
-	// ResumesFrom is the lowest seqno from which the copy can resume without missing a deletion.
+	// This field and the next two decide whether an old copy can catch up, or must be rebuilt from
+	// scratch: see decision_stale.go. They are only set if the copy is outside the chain, or not in
+	// sync.
 	ResumesFrom uint64
 	// HasLowerTTL means that the copy has a lower maximum TTL for some collection than the bucket
 	// has now. The copy may therefore have missed a change that raised that limit.
 	HasLowerTTL bool
 	// MarkedStale means that the copy must be rebuilt, because a maximum TTL was raised after its
-	// node had been failed over. The node's streams may have outlasted the failover. The copy may
-	// then have received new documents, and applied the old, lower limit to them.
+	// node had been failed over. The node may have kept replicating for a while after the failover.
+	// It would then have applied the old, lower limit to new documents.
 	MarkedStale bool
-	// Producer is the node from which the copy's worker has been told to replicate. It is only set
-	// if the copy is in the chain, and its node admits clients.
+	// Producer is the node that the copy is set up to replicate from. It is empty if the copy is
+	// outside the chain, or if its node has client traffic disabled.
 	//
-	// If the producer is the active, [view.isStale] needn't check whether the copy has to be
-	// rebuilt. That was checked before the copy got its stream.
+	// If Producer is the vbucket's active, [view.isStale] assumes that the copy needn't be rebuilt,
+	// because that was checked before the stream was set up.
 	Producer string
 }
 
-// sharable returns the given seqno, lowered if necessary to the last change that this copy can have
-// in common with any other copy.
+// sharable caps a seqno at the last of this copy's changes that another copy could also have.
 //
-// That only affects a copy with the field Unadmitted set. Its node has had no streams since it
-// restarted, so no other copy has the changes after c.Loaded, the last seqno that was in its file.
+// There is only such a cap for an active that has just restarted: see [Copy].Unadmitted. It has had
+// no streams since, so no other copy has anything beyond c.Loaded, the last seqno that was in its
+// file.
 func (c Copy) sharable(seqno uint64) uint64 {
 	if c.Unadmitted {
 		return min(seqno, c.Loaded)
@@ -100,20 +102,20 @@ func (c Copy) isReplicatedOnly() bool {
 	return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending
 }
 
-// mayHaveAdvanced reports whether the copy may have higher seqnos than it has reported. Clients
-// keep writing to an active while the other nodes are polled, so a replica may seem to be ahead of
-// it. The doubt ends when the active's failover log is read, because its seqnos are then read
-// again.
+// mayHaveAdvanced reports whether the copy's seqnos may be out of date. Clients keep writing to an
+// active while the nodes are polled, so a replica that answers later can seem to be ahead of it.
+// Reading the active's failover log refreshes its seqnos, so the result is false once that log has
+// been read.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledgedPart returns the copy as it should be compared with other copies. Normally that is
-// the copy itself. But if the copy is dead, and its newest branch has no change that clients could
-// see, the result omits that branch and its changes.
+// acknowledgedPart returns the copy without any final changes that should be ignored when copies
+// are compared. It only removes something from a dead copy: the newest failover log entry and the
+// changes after it, if clients could see none of those changes.
 //
-// Such a branch arises when a killed engine comes back with an active, although another copy has
-// become active meanwhile. Before the manager can demote the old active, the engine commits or
-// aborts its pending durable writes, which uses new seqnos. If none of that is visible to clients,
-// those seqnos mustn't make the copy count as diverged.
+// Such changes arise when a killed engine restarts with its old active, although another copy has
+// been promoted meanwhile. Before the manager can demote the old active, the engine commits or
+// aborts its pending durable writes, which uses up new seqnos. As long as nothing became visible to
+// clients, those seqnos mustn't make the copy count as diverged.
 func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
@@ -140,13 +142,13 @@ const (
 	unread
 )
 
-// contains reports whether the first copy, whole, has all the data of the second copy, part, that
-// must be kept. If it has, the second copy can be deleted without loss. The result is [unread] if
-// the answer depends on a failover log that hasn't been read.
+// contains reports whether the first copy has all of the second copy's data, so that the second
+// could be deleted without loss. The result is [unread] if that depends on a failover log that
+// hasn't been read yet.
 //
-// The first copy contains the second if the second could replicate from the first without a
-// rollback. A rollback is also acceptable if it would only undo a branch without changes, or a
-// snapshot that the second copy hasn't received completely.
+// The test is whether the second copy could replicate from the first without a rollback. Two kinds
+// of rollback are harmless, and don't count: one that only removes failover log entries with no
+// changes after them, and one that only undoes an incomplete snapshot.
 func contains(whole, part Copy) verdict {
 	part = part.acknowledgedPart()
 	if !part.hasData() {
@@ -169,21 +171,20 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno finds out how far the copy in the argument whole follows the history of the copy in
-// the argument part. It takes the branch on which the second copy has its latest changes, and looks
-// for that branch in the first copy.
+// commonSeqno reports how far the first copy has got in the second copy's history.
 //
-// The result shared reports whether the first copy has the branch. If so, the result seqno is the
-// first copy's last seqno on it.
+// It finds the failover log entry (the branch) under which the second copy has its latest changes.
+// If the first copy has that branch too, commonSeqno returns the first copy's last seqno on it, and
+// true. Otherwise it returns false.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// Search the second copy's failover log from its newest branch back to the one with its latest
-	// changes. The newer branches are empty, but if the first copy has one of them, that proves a
-	// shared history just as well. This matters because a failover log has a limited length: after
-	// many crashes, empty branches are the only entries left.
+	// Walk the second copy's failover log from the newest entry back to the one that its latest
+	// changes belong to. The entries on the way have no changes, but finding one of them in the first
+	// copy proves a shared history just as well. They may be the only proof left, because after many
+	// crashes they have pushed all older entries out of the log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -225,9 +226,8 @@ func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	}
 }
 
-// lacksDurable reports whether the second copy, part, has confirmed durable writes that the first
-// copy, whole, doesn't have. The copies' failover logs must have been read, if [contains] needs
-// them.
+// lacksDurable reports whether the first copy is missing any durable write that the second copy has
+// confirmed. The caller must have read any failover logs that [contains] needs to compare the two.
 func lacksDurable(whole, part Copy) bool {
 	if contains(whole, part) == yes {
 		return false
@@ -236,27 +236,28 @@ func lacksDurable(whole, part Copy) bool {
 	return part.HighPrepared > upper
 }
 
-// lostTail reports whether the second copy, part, is only ahead of the given active by plain writes
-// that it has received over a stream. That happens if the active's engine is killed, and loses
-// writes that it had already replicated. The copies' failover logs must have been read, if
-// [contains] needs them.
+// lostTail reports whether the second copy is a replica (or pending) whose only extra data,
+// compared with the active, is non-durable writes. That happens when the active's engine is killed,
+// and loses writes that it had already replicated.
+//
+// The caller must have read any failover logs that [contains] needs to compare the two copies.
 func lostTail(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	return part.isReplicatedOnly() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// isUncommitted reports whether the copy in the argument part is a former active whose only extra
-// data, compared with the given active, is durable writes that it never committed. That happens if
-// it was failed over while clients were writing. No client was told that those writes had
-// succeeded, so they may be dropped.
+// isUncommitted reports whether the second copy's only extra data, compared with the active, is
+// durable writes that are known to have failed. No client was told that they had succeeded, so they
+// may be dropped. An active is left with such writes if it is failed over before it can commit
+// them.
 //
-// The result is false for two kinds of copy on which an uncommitted write may still have succeeded:
+// The result is false for two kinds of copy, on which a write may look uncommitted although it has
+// succeeded:
+//   - A replica. It only receives the commit after the client has got its reply.
+//   - A former active whose engine was killed. It may have lost a commit that was only in memory. A
+//     kill is recognised by a newest failover log entry that has no changes after it.
 //
-//   - A replica, because it only receives the commit after the client has got its answer.
-//   - A former active whose engine was killed, because it may have lost a commit that was only in
-//     memory. The sign of a kill is that the copy's newest branch begins at the end of its data.
-//
-// The copies' failover logs must have been read, if [contains] needs them.
+// The caller must have read any failover logs that [contains] needs to compare the two copies.
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()

@@ -1,18 +1,18 @@
 package repair
 
-// An old copy normally catches up by resuming its stream. But even if it shares its active's
-// history, it can end up with other documents than the active, in three cases:
+// An old copy normally catches up by resuming its stream. But in three cases that would leave it
+// with different documents than its active, even though the two share their history:
+//   - The copy has missed a deletion, and the tombstone has been purged since. The copy would keep
+//     the deleted document: see insync/purges.go.
+//   - A collection's maximum TTL was raised while the copy was away. A backfill only carries the
+//     latest change of that limit, so the copy would apply its old limit to all documents that
+//     arrive before that change.
+//   - The copy's node was failed over when a maximum TTL was raised. It may have kept replicating
+//     for a while, and already have applied the old limit to new documents.
 //
-//   - It has missed a deletion whose tombstone has been purged since. It would keep that document:
-//     see insync/purges.go.
-//   - It has missed a raise of a collection's maximum TTL. A backfill only has the last change of a
-//     limit, so the copy would apply its old limit to the documents that arrive before that change.
-//   - Its node was failed over during such a raise. Its streams can outlast the failover, so it may
-//     already have applied the old limit to new documents.
-//
-// Such a copy is stale, and has to be rebuilt from scratch. It gets no stream, so it never counts
-// as in sync. But it could still be needed as the last copy of its vbucket. So it is only deleted
-// just before it is rebuilt, while its active serves clients.
+// Such a copy is called stale, and has to be rebuilt from scratch. It gets no stream, so it never
+// counts as in sync. It isn't deleted at once, because it could turn out to be the vbucket's last
+// copy. It is only deleted just before it is rebuilt, while its active serves clients.
 
 // isStale reports whether the copy on the given node must be rebuilt, instead of resuming from the
 // given active.
@@ -33,14 +33,13 @@ func (v *view) isStale(active, node string) verdict {
 	return no
 }
 
-// resumeSeqno returns the lowest seqno from which an old copy might resume, if it gets a stream
-// from the given source. Normally that is the seqno up to which the two copies have the same
-// history.
+// resumeSeqno returns the lowest seqno at which a stream from the source copy into the old copy
+// might start. Normally that is the seqno up to which the two copies have the same history.
 //
-// If the old copy has to be rolled back first, the result is 0, because it is unknown how far the
-// rollback goes. An engine rolls a copy back to one of its earlier states on disk, which may be
-// from long before the histories part. So the rollback may undo any deletion that the copy has
-// received.
+// If the old copy would be rolled back first, the result is 0, because there is no telling how far
+// back it would go. An engine rolls a copy back to one of its earlier states on disk, which may be
+// much older than the point where the histories diverge. So the rollback could undo any deletion
+// that the copy has received.
 func resumeSeqno(source, old Copy) uint64 {
 	fork := forkSeqno(source, old)
 	if end, _ := branchEnd(source, old.UUID); old.UUID != source.UUID && max(fork, end) < old.HighSeqno {
@@ -54,7 +53,8 @@ func resumeSeqno(source, old Copy) uint64 {
 // TTL, or a deletion whose tombstone has been purged since.
 func (c Copy) isStaleAt(seqno uint64) bool { return c.HasLowerTTL || seqno < c.ResumesFrom }
 
-// staleNodes returns those of nodes whose copies are stale.
+// staleNodes returns those of the given nodes whose copies can't catch up from the given active,
+// and must be rebuilt. If it needs failover logs to tell, it returns a [Hold] that asks for them.
 func (v *view) staleNodes(active string, nodes []string) (stale []string, _ *Hold) {
 	for _, node := range nodes {
 		switch v.isStale(active, node) {

@@ -21,15 +21,14 @@ import (
 // stop the engine adds no entry to the failover log, so a stream wouldn't detect that the copy has
 // diverged.
 
-// decideUnadmitted decides on a vbucket if the given node's copy came back from a restart as an
-// active (see [Copy].Unadmitted), and has diverged from the other copies.
+// decideUnadmitted checks whether the given node's copy is a restarted active (see
+// [Copy].Unadmitted) that has diverged from the other copies. If so, it returns true, and the
+// caller must use the returned decision or [Hold]. Otherwise the caller must decide by the usual
+// rules.
 //
-// To find out whether the copy has diverged, it first makes a decision as if that copy were empty.
-// The active that this decision chooses is called the heir. The copy has diverged if it and the
-// heir each have data that the other lacks.
-//
-// If the result diverged is true, the caller must use the returned decision or hold. Otherwise the
-// caller must decide by the usual rules.
+// For the check, it works out which copy would become the active if the restarted one were empty.
+// The code calls that copy the heir. The restarted copy has diverged if each of the two has data
+// that the other lacks.
 func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool) {
 	own := v.copies[node]
 	if !own.Unadmitted || !own.hasData() {
@@ -59,11 +58,13 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
 	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
-		// The other copies may lack durable writes that the restarted copy has, so none of them may
-		// replace it. What happens instead depends on the newest branches of the restarted copy and
-		// the heir. If they differ, return false, because the usual rules can deal with that. If
-		// they are the same, hold the vbucket. The usual rules would open a stream between the
-		// copies, which would not notice the divergence, and would mix their histories.
+		// The restarted copy can't be replaced, because it may have durable writes that the other
+		// copies lack.
+		//
+		// If it has the same vbucket UUID as its would-be replacement, report a conflict. A stream
+		// between the two copies wouldn't notice that they have diverged, and would mix their
+		// histories. If the UUIDs differ, there is no such danger, so return false and let the usual
+		// rules decide.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true
@@ -74,12 +75,11 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	return decision, nil, true
 }
 
-// hasFileOf takes an active that has just restarted, in the argument unadmitted, and the copy that
-// would replace it, in the argument heir. It reports whether the heir has all the data that the
-// restarted copy has loaded from its file.
+// hasFileOf reports whether the first copy has everything that the second, a restarted active, has
+// loaded from its file.
 //
-// If so, the replacement is safe. Any acknowledged durable write that the heir lacks is missing
-// from the restarted copy too, so keeping that copy would save nothing.
+// If so, the first copy can safely replace the restarted one. Any acknowledged durable write that
+// it lacks is missing from the restarted copy too, so keeping that copy would save nothing.
 func hasFileOf(heir, unadmitted Copy) bool {
 	return forkSeqno(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
 }

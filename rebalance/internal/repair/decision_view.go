@@ -25,8 +25,8 @@ type Case struct {
 	// FailedOver lists the nodes that are being failed over now. They count as gone: nothing waits
 	// for them, and the decision removes them from the chains and the servers.
 	FailedOver []string
-	// Discard lists the nodes whose copies outside the chain may be deleted, even if they have data
-	// that the active lacks.
+	// Discard lists the nodes whose data may be given up. If such a node has a copy outside the
+	// chain, the decision may delete that copy even if it has data that the active lacks.
 	Discard []string
 	// Replaced lists the nodes that were failed over earlier. Such a node may still be a server,
 	// and may still have active copies. But it doesn't get back a vbucket that another node has
@@ -36,9 +36,9 @@ type Case struct {
 	// away, and were then failed over. Such a node may still have the copy that it had when it
 	// left. It is only in Servers once the manager has begun to add it back.
 	HandedOver []string
-	// Reserved lists the joining nodes whose old copies a move may want to reuse. The decision
-	// keeps such a copy although it is outside the chain, provided that it can still become a
-	// replica.
+	// Reserved lists the nodes that are joining the bucket with old copies, which a rebalance may
+	// want to reuse. Such a copy isn't in the chain yet, but the decision keeps it as long as it
+	// could still become a replica.
 	Reserved []string
 	// Unfenced lists the nodes on which the takeover of an interrupted move may still be running,
 	// and could not be stopped. Their copies may become active at any moment.
@@ -46,16 +46,18 @@ type Case struct {
 	// Unneeded lists the nodes that the decision needn't wait for if they haven't answered, because
 	// they are known to have nothing that could change it.
 	Unneeded []string
-	// Gaps says, by node, which changes the copies in Chain may be missing. A copy without an entry
-	// is in sync.
+	// Gaps has an entry for each node in Chain whose copy may be missing changes, and says which
+	// changes. A node without an entry is in sync.
 	Gaps map[string]insync.Gap
-	// Both fields are about copies that came back from a restart as actives: see [Copy].Unadmitted.
-	// Replaceable lists the nodes with such a copy that could be failed over without a loss.
-	// Unsaved lists the nodes on which this run has failed to save the changes that only such
-	// copies have. Those copies must not be deleted.
+	// Replaceable and Unsaved both list nodes whose copy is an active that has just restarted: see
+	// [Copy].Unadmitted.
+	//
+	// A node is in Replaceable if failing that copy over would lose nothing. It is in Unsaved if this
+	// run has tried and failed to save the changes that only that copy has, so the copy must not be
+	// deleted.
 	Replaceable, Unsaved []string
-	// Refusing lists the nodes of Chain that have refused admission, and haven't been admitted
-	// since. Their replicas can't confirm any write.
+	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
+	// restart, and still haven't enabled it. Their replicas can't confirm any write.
 	Refusing []string
 	// Finding says which copies differ or are unreadable.
 	Finding findings.Finding
@@ -63,10 +65,11 @@ type Case struct {
 	Copies map[string]Copy
 }
 
-// view is a [Case] that has been prepared for a decision, and most of its fields are as in Case.
-// The failed-over nodes are removed from the chains, the servers and the copies. The servers are in
-// order of preference: the members of the chain come first, then those of the fast-forward chain,
-// and then the others by name.
+// view is the working form of a [Case], on which a decision is made. Its fields are as in Case,
+// with two differences:
+//   - The nodes that are being failed over are removed from the chains, the servers and the copies.
+//   - The servers are sorted by preference: first those in the chain, then those in the
+//     fast-forward chain, and then the others by name.
 type view struct {
 	vb          uint16
 	chain       vbmap.Chain
@@ -81,9 +84,9 @@ type view struct {
 	unsaved     []string
 	refusing    []string
 	finding     findings.Finding
-	// superseded is only set by [view.decideUnadmitted]. It is the node whose unadmitted copy is to
-	// be deleted, and built from scratch. In the field copies, that copy is replaced by an empty,
-	// dead one.
+	// superseded names a node whose restarted active is to be deleted and rebuilt. So that the
+	// decision ignores that copy's data, the node's entry in the field copies is an empty, dead copy.
+	// Only [view.decideUnadmitted] sets this field.
 	superseded string
 	gaps       map[string]insync.Gap
 	copies     map[string]Copy
@@ -147,41 +150,41 @@ func (v *view) halfBuiltNodes() []string {
 	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
 
-// durableBeyond returns those of the given nodes whose copies have confirmed durable writes that
-// the reference copy lacks. The reference copy is the one on the node in the first argument.
+// durableBeyond returns those of the listed nodes that have confirmed durable writes that are
+// missing from one reference node, which is the first argument.
 func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
 
-// inSync reports whether a node's copy is in the chain, and is known to be in sync. It is always
-// false if there is a fast-forward chain. A move may then have been building copies of which the
-// tracker knows nothing, and those copies may have later writes.
+// inSync reports whether a node's copy is in the chain, and is known to be in sync.
+//
+// During an unfinished rebalance, when the vbucket has a fast-forward chain, no copy counts as in
+// sync. A move may have built further copies that aren't being tracked, and those may have later
+// writes.
 func (v *view) inSync(node string) bool {
 	_, incomplete := v.gaps[node]
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// isExcluded reports whether a node's copy is a replica that has provably been taken out of its
-// active's topology, although the chain still names it.
+// isExcluded reports whether a node's copy is a replica that is still in the chain, but is proven
+// to have been removed from the active's topology.
 //
-// A new active needn't have all the data of such a replica. Every durable write that the replica
-// has helped to acknowledge is also on the copies that are in sync. So any extra data on the
-// replica consists of plain writes from a lost active.
+// A failover may promote a copy that lacks some of this replica's data. The copies that are in sync
+// have every durable write that the replica has helped to acknowledge. So the replica's extra data
+// can only be non-durable writes from a lost active.
 func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the topology to give to the active of a chain. Normally it is the chain without
-// two kinds of replica:
+// topology returns the replication topology to give to a chain's active. Normally that is the chain
+// without two kinds of replica:
+//   - Replicas that were removed from the topology earlier.
+//   - Replicas whose engines refuse to enable client traffic, if a majority would need them. They
+//     confirm nothing, so durable writes would wait for them in vain.
 //
-//   - The replicas that have been excluded from the topology earlier.
-//   - The replicas on nodes whose engines refuse to let clients in, if a majority would need them.
-//     Such replicas confirm nothing, so durable writes would wait for them in vain.
-//
-// The exception is a copy that is already active, and whose current topology has a majority. Its
-// new topology must have a majority too, because engine 8.0.1 may otherwise abort acknowledged
-// writes. So the replicas on refusing nodes stay in the topology. If that isn't enough for a
-// majority, the excluded replicas are put in too.
+// But an existing active must not go from a topology with a majority to one without, because engine
+// 8.0.1 may then abort acknowledged writes. So such an active keeps the second kind of replica. If
+// it still has no majority, it gets the first kind back too.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {
@@ -192,20 +195,21 @@ func (v *view) topology(chain vbmap.Chain) [][]string {
 	return [][]string{topology}
 }
 
-// covers reports whether a node's copy is known to have every acknowledged durable write that the
-// copies on the other given nodes have confirmed.
+// covers reports whether a node is known to have every acknowledged durable write that the other
+// given nodes have, without comparing their copies.
 //
-// That is known if the node's copy is in sync, and all the other copies are replicas that have been
-// taken out of the topology. A replica only counts as taken out once the copies that are in sync
-// have those writes: see [view.isExcluded].
+// That is so if the node is in sync, and the others are all replicas that have been removed from
+// the active's topology. Such a removal only counts once the copies that are in sync have the
+// replica's durable writes: see [view.isExcluded].
 func (v *view) covers(node string, others []string) bool {
 	return v.inSync(node) && len(lists.Keep(others, v.isExcluded)) == len(others)
 }
 
-// pick returns the first candidate whose copy has the data of every node in the argument others, or
-// "" if there is none. It tries the copies that are in the middle of a snapshot last, and otherwise
-// tries good copies first. If it needs failover logs to decide, it returns a hold that asks for
-// them.
+// pick returns the first of the candidates whose copy has the data of all nodes in the second list,
+// or "" if none has. If it needs failover logs to tell, it returns a [Hold] that asks for them.
+//
+// Candidates that are in the middle of a snapshot are tried last. Apart from that, they are tried
+// in the order of [view.goodFirst].
 func (v *view) pick(candidates, others []string) (string, *Hold) {
 	candidates = v.goodFirst(candidates)
 	inside := func(node string) bool { return v.copies[node].Unfinished }
@@ -257,8 +261,9 @@ func (v *view) mustContain(node string, others ...string) *Hold {
 	return nil
 }
 
-// needHistory returns a hold that asks for the failover logs of the given nodes. It leaves out the
-// logs that have been read already, and those of copies that are certain to have no data.
+// needHistory returns a [Hold] that asks the caller to read the given nodes' failover logs, and
+// then to decide again. It doesn't ask for a log that has already been read, or whose copy is
+// certain to be empty.
 func (v *view) needHistory(nodes []string) *Hold {
 	return &Hold{Why: HistoryNeeded, Nodes: lists.Keep(lists.Union(nodes), func(node string) bool {
 		c := v.copies[node]

@@ -8,21 +8,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 )
 
-// A restarted node may turn out to be unable to admit clients, because its disk is full. Its
-// replicas then confirm no writes.
+// This file postpones certain promotions until it is known whether a restarted node is usable. If
+// the node's disk is full, its engine refuses to enable client traffic, and its replicas confirm no
+// writes.
 //
-// That is a problem when a copy is promoted that has uncommitted durable writes from the previous
-// active, and needs such a replica for its majority. The new active could never commit those
-// writes, so clients' durable writes would queue up behind them. Nor could the node with the full
-// disk be failed over, because the new active might then abort the writes: see
-// [insync.Tracker.Endangered].
+// Suppose that a promoted copy needs one of those replicas for its majority, and has uncommitted
+// durable writes from the previous active. It could never commit them, so clients' durable writes
+// would queue up behind them. Failing over the full node would be no way out, because the new
+// active might then abort the writes: see [insync.Tracker.Endangered].
 //
-// So such a promotion is deferred until the repair has tried to let clients into the restarted
-// node. If the node has refused, the new active gets a topology without it.
+// So such a promotion waits until the repair has tried to enable traffic on the restarted node. If
+// the node refuses, the new active gets a topology without it.
 
-// isDeferred reports whether an action is a promotion that has to wait until [phases.admit] has
-// tried to let clients into the restarted nodes. That is so if the copy to be promoted has durable
-// writes, and its new topology would have no majority without the replicas on those nodes.
+// isDeferred reports whether an action is a promotion that must wait until [phases.admit] has tried
+// to enable client traffic on the restarted nodes. It must wait if both of these are true:
+//   - The copy to be promoted has durable writes.
+//   - Its new topology only has a majority thanks to replicas on restarted nodes.
 func (p *phases) isDeferred(d Decision, a Action) bool {
 	heir := p.answers[a.Node].Copies[d.VB]
 	if !p.defers || a.State != mcbp.VBucketActive || heir.State == mcbp.VBucketActive || heir.LastDurable() == 0 {
@@ -32,7 +33,8 @@ func (p *phases) isDeferred(d Decision, a Action) bool {
 	return insync.Durable(a.Topology...) && !insync.Durable(insync.Topology(a.Topology[0], isRestarted))
 }
 
-// promoteDeferred carries out the actions that have waited for [phases.admit].
+// promoteDeferred carries out the promotions that [phases.isDeferred] has postponed. Call it after
+// [phases.admit], when it is known which restarted nodes refuse to enable client traffic.
 func (p *phases) promoteDeferred(ctx context.Context) {
 	deferred := p.poll.phases(nil)
 	deferred.retained = p.retained

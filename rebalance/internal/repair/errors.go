@@ -17,7 +17,7 @@ func (r Result) HeldErrors(bucket string) map[uint16]error {
 	return errs
 }
 
-// holdError converts a hold to the public error that explains it.
+// holdError returns the public error that tells an operator why a vbucket was left unchanged.
 func holdError(bucket string, vb uint16, h *Hold) error {
 	switch h.Why {
 	case NoAnswer:

@@ -11,10 +11,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// exclude updates the topologies of the vbuckets that are held because a replica doesn't answer. It
-// takes replicas that have been unresponsive for long enough out of their actives' topologies, and
-// puts back replicas that have returned, as [insync.Tracker.NextTopology] decides. All other
-// vbuckets get their topologies from their decisions.
+// exclude removes replicas from their actives' topologies once they have been unresponsive for long
+// enough, and adds them back when they return. [insync.Tracker.NextTopology] makes that choice.
+//
+// It only handles the vbuckets that the round has otherwise left unchanged because a replica
+// doesn't answer. For all other vbuckets, the new topology is part of the decision.
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -50,12 +51,12 @@ func (p *phases) exclude(ctx context.Context) {
 	}
 }
 
-// awaitsReplica reports whether a vbucket is only held because a replica doesn't answer, while its
-// active serves clients.
+// awaitsReplica reports whether a vbucket's active is serving clients, and an unresponsive replica
+// is the only reason why the decision has left the vbucket unchanged.
 //
-// It returns false if the vbucket may have been moving, because the move's takeover could still set
-// the active to dead. It would then be unsafe to send that copy a topology: the command also sets
-// the copy's state, so it would make the dead copy active again.
+// The result is false if the vbucket may have been moving, because callers go on to set the
+// active's topology. That command also sets the state to active. If the move's takeover had just
+// set the copy to dead, the command would revive it.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || (p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain)) {
@@ -69,9 +70,9 @@ func (p *phases) awaitsReplica(d Decision) bool {
 	return p.answers[active].Admits && p.broken[active] == nil && p.silent[active] == nil
 }
 
-// streamsToExcluded reports whether this round opens a stream to a replica that has been taken out
-// of its active's topology. Once that replica has its stream, another round can put it back into
-// the topology.
+// streamsToExcluded reports whether this round opens a stream to a replica that is currently left
+// out of its active's topology. If so, another round is worthwhile, because a replica can be added
+// back once it has a stream.
 func (p *phases) streamsToExcluded() bool {
 	return slices.ContainsFunc(p.decisions, func(d Decision) bool {
 		return slices.ContainsFunc(d.Streams, func(s vbmap.Stream) bool { return p.known.Gaps(d.VB, d.Chain)[s.Consumer].Excluded })

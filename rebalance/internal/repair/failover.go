@@ -17,14 +17,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverResult is the outcome of a failover for one bucket. The field Held of its [Result] lists
-// the vbuckets that could not be failed over, so their chains still name the failed-over nodes.
+// FailoverResult is the outcome of a failover for one bucket. The vbuckets that could not be failed
+// over are in [Result].Held. Their chains still name the failed-over nodes.
 type FailoverResult struct {
 	Result
-	// Promoted maps each vbucket that has got a new active to that active's node. The other two
-	// maps are subsets of it. Overruled has the vbuckets in which no copy had the data of all
-	// others, and one was promoted anyway. HalfBuilt has those whose new active was still receiving
-	// its first snapshot, and may lack documents of any age.
+	// Promoted maps each vbucket that has got a new active to that active's node. Overruled and
+	// HalfBuilt repeat the entries for promotions that may have lost data:
+	//   - Overruled has those where no copy had the data of all the others.
+	//   - HalfBuilt has those where the new active was still receiving its first snapshot, and so may
+	//     lack documents of any age.
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the vbuckets that have kept their active, and have only lost replicas.
 	Shortened int
@@ -81,10 +82,10 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// The failover has stopped the workers of the failed-over nodes. But if some of a node's
-	// vbuckets couldn't be failed over, that node is still in the map, so start its worker again.
-	// Without a worker, the node wouldn't be polled until the janitor is next allowed to run, and
-	// the status wouldn't show if the node crashed.
+	// The failover has stopped the workers of the failed-over nodes. Restart the worker of any such
+	// node that is still in the map, because some of its vbuckets couldn't be failed over. Only nodes
+	// with a worker are polled, so the status would otherwise miss a crash of that node until the
+	// janitor is next allowed to run.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
@@ -92,12 +93,12 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 
 // DryRun returns what [Repairer.Failover] would do now, but changes no copy and no chain.
 //
-// It doesn't wait for surviving nodes that are down or slow, and only asks the nodes for which the
-// function up returns true. It reports the vbuckets of the other survivors as held, although a real
-// failover might be able to do without those nodes.
+// It only polls the surviving nodes that the given function reports as up, and doesn't wait for
+// slow ones. A vbucket that depends on any other survivor is reported as impossible to fail over,
+// although a real failover might manage without that node.
 //
-// Set the argument forecast if no real failover is about to follow. The nodes' answers are then not
-// recorded in the bucket's tracker: see [run].forecast.
+// Set forecast to true if no real failover is about to follow. The poll then has no effect on the
+// record of which copies are in sync: see [run].forecast.
 func (r *Repairer) DryRun(
 	ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool,
 ) FailoverResult {
@@ -142,8 +143,8 @@ type failover struct {
 	// unreachable lists the failed-over nodes whose workers couldn't be stopped, because their
 	// agents didn't answer. Those workers may still be carrying out the commands of a move.
 	unreachable []string
-	// dropped is the time by which the agents of all nodes in the field unreachable will have
-	// discarded their queued commands. Those agents start no new takeover after that.
+	// dropped is the time after which the unreachable nodes can't start a takeover any more, because
+	// their agents will have discarded all queued commands by then.
 	dropped time.Time
 }
 
@@ -175,11 +176,12 @@ func (f *failover) begin(ctx context.Context) bool {
 	return f.expel(ctx)
 }
 
-// expel ends any takeovers by the failed-over nodes whose agents are unreachable. Otherwise a copy
-// on such a node could take over from a survivor after the survivors were polled. Only moves make
-// takeovers, so there is nothing to end if the bucket has no target map.
+// expel makes the surviving nodes close their streams to the failed-over nodes whose agents are
+// unreachable. One of those nodes may be in the middle of a move, and could otherwise take a
+// vbucket over after the survivors have been polled. There is nothing to do unless the bucket has
+// an unfinished rebalance.
 //
-// expel reports whether the failover can go on. A survivor on which this step fails is treated as
+// expel reports whether the failover can go on. If it fails on a survivor, that node is treated as
 // unresponsive.
 func (f *failover) expel(ctx context.Context) bool {
 	if len(f.unreachable) == 0 || f.doc.Target == nil {
@@ -236,17 +238,20 @@ func (f *failover) replace(ctx context.Context) {
 	p.openStreams(ctx) // the next repair deals with any stream that needs a rollback
 }
 
-// streamTimeout is how long a failover waits for the streams from its new actives. Clients are
-// served by then, and a link that hangs must not make the failover slow or incomplete.
+// streamTimeout is how long a failover waits for the streams from the new actives to their replicas
+// to open. It is short, because the new actives already serve clients. A hung connection must not
+// delay the failover, or make it count as incomplete.
 const streamTimeout = time.Second
 
-// dismiss lets the failover go ahead without surviving replicas that haven't answered the poll. It
-// ends their streams, and records in the tracker that they no longer count for durable writes. It
-// only records that for a vbucket if a copy that is in sync has every write that those replicas
-// have confirmed: see [insync.Tracker.Dismiss].
+// dismiss lets the failover go ahead although some surviving replicas haven't answered the poll.
 //
-// dismiss does nothing if a move may have been running. The move could have sent those replicas
-// more data than they have confirmed.
+// It ends the streams into those replicas, and finds out up to which seqnos they may have confirmed
+// writes. If a copy that is in sync has all those writes, the vbucket can do without the replicas.
+// dismiss then records that they no longer count towards durable writes: see
+// [insync.Tracker.Dismiss].
+//
+// It does nothing during an unfinished rebalance, because a move could have sent the replicas more
+// data than they have confirmed.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	if f.doc.Target != nil {
 		return nil
@@ -272,9 +277,10 @@ func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, p.answers, confirmed) })
 }
 
-// recordTakenOver records a possible loss for the vbuckets that a failed-over node may have taken
-// over in a move, without the map showing it: see [insync.TakenOver]. The check before the failover
-// looks for these too, but a takeover may have finished since.
+// recordTakenOver records a possible loss of writes for each vbucket that may have just moved to a
+// failed-over node. If the move's takeover finished but the map wasn't updated, that node was
+// really the active: see [insync.TakenOver]. The dry run before the failover looks for such
+// vbuckets too, but a takeover may have finished since.
 func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
 		for _, loss := range insync.TakenOver(f.doc, f.nodes, p.serves) {
@@ -355,14 +361,12 @@ func (f *failover) addToResult(d FailoverDecision) {
 	}
 }
 
-// demote sets to dead those actives on the failed-over nodes that the failover has replaced. It
-// runs after all streams from these nodes have ended, and before other copies become active.
+// demote sets the old actives on the failed-over nodes to dead. It runs after all streams from
+// these nodes have ended, and before the replacements are promoted. It skips unresponsive nodes,
+// and doesn't wait for slow ones. The janitor demotes their copies later.
 //
-// It skips unresponsive nodes, and doesn't wait for slow ones. The janitor demotes their copies
-// later.
-//
-// If the demotion fails on a node on which the failover has blocked writes, that block is not
-// lifted at the end of the failover, because the node may still have the replaced actives.
+// If the demotion fails, the node may still have its old actives. So if the failover has blocked
+// writes on that node, it leaves them blocked when it ends.
 func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
@@ -396,8 +400,9 @@ func (f *failover) end(ctx context.Context) {
 // It is short, because a failover must not be held up by another node that has just frozen.
 const checkTimeout = 2 * time.Second
 
-// maxCheckPolls is the maximum number of polls in a dry run. One poll may not be enough, because
-// under load it takes a second poll to see that a replica has caught up.
+// maxCheckPolls is how often the dry run of a failover polls the nodes at most. While clients
+// write, it takes two polls to see that a replica has caught up: one to read the active's seqno,
+// and one to see the replica reach it.
 const maxCheckPolls = 3
 
 // pollSurvivors makes the poll for a dry run, and puts the possible losses into the run's result.
@@ -406,8 +411,8 @@ func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *po
 	f.checking = true
 	for attempt := 1; ; attempt++ {
 		p = f.pollOf(f.now(), f.queryWithin(ctx, checkTimeout, survivors))
-		// The errors of nodes that have just died are ignored here. The vbuckets that need those
-		// nodes are reported as held.
+		// Drop the answers of nodes that have died since they answered. Their errors needn't be
+		// reported, because the result lists the vbuckets that can't be failed over without them.
 		_ = f.recheck(ctx, p.answers)
 		if err := f.observe(ctx, p.asked, p.answers); err != nil {
 			return nil, err

@@ -18,14 +18,14 @@ func (r *run) readFindings(ctx context.Context) (err error) {
 	return err
 }
 
-// updateFindings brings the bucket's findings up to date with a poll, and keeps the result in
-// r.found. A finding lists the copies of a vbucket that were found to differ or to be unreadable.
-// updateFindings removes the copies that no longer exist from each finding, and adds the copies
-// that have appeared since. If a copy is gone that may have been the only intact one, it records a
-// possible loss.
+// updateFindings updates the bucket's findings from a poll, and keeps the result in r.found. A
+// finding is the record that a vbucket's copies differ or are unreadable, and lists those copies.
 //
-// It must be called before the run creates any copy. Otherwise a finding about a node's vanished
-// copy would be applied to the new copy on that node.
+// Copies that no longer exist are removed from each finding, and new copies are added. If a copy is
+// gone that may have been the only intact one, a possible loss of data is recorded.
+//
+// Call it before the run creates any copy. Otherwise a new copy would inherit what was found about
+// the vanished copy on the same node.
 func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
 	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
 		r.found = found

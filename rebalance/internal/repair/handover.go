@@ -20,21 +20,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// In a handover, a node that is about to stop moves its actives away, and is then failed over. The
-// failover takes the node's copies out of their chains, although they are intact. That has a risk.
-// If the node had simply stopped, its copies would have stayed in their chains, and could have made
-// up for a second fault, such as a crash of the new active.
+// A handover prepares a node for a planned stop: the node moves its actives away, and is then
+// failed over. That removes its copies from their chains, although they are intact. Had the node
+// simply stopped, they would have stayed in the chains, and could have saved the data after a
+// second fault, such as a crash of a new active.
 //
-// Three rules make sure that a handover is no less safe than a simple stop:
-//
+// Three rules make a handover as safe as a simple stop:
 //   - Before the node leaves, the new actives persist every write that the node has: see
-//     [failover.awaitDisks]. If the node has asked for permission to stop, it only gets that
-//     permission once all other copies have persisted those writes too: see
-//     [Repairer.AwaitPersisted].
-//   - If the remaining copies of a vbucket vanish, the vbucket isn't recreated empty, but waits for
-//     the node to return with its old copy: see [view.decideWithoutData].
+//     [failover.awaitDisks]. If the node has asked for permission to stop, it also has to wait
+//     until all other copies have persisted those writes: see [Repairer.AwaitPersisted].
+//   - If a vbucket's remaining copies vanish, it isn't recreated empty. It waits for the node to
+//     return with its old copy: see [view.decideWithoutData].
 //   - If an active loses writes that the node's old copy still has, that copy isn't discarded when
-//     the node returns. It is kept for an operator: see [poll.discardable].
+//     the node returns. It is kept for an operator to deal with: see [poll.discardable].
 
 // handedOver returns the nodes that have left the bucket in a handover, and whose return is not
 // complete.
@@ -46,9 +44,9 @@ func (r *run) handedOver() []string {
 }
 
 const (
-	// diskTimeout is the timeout of [failover.awaitDisks]. It is short, because the leaving nodes
-	// have lost their streams by then, but are still in the topologies. Durable writes that need
-	// those nodes hang until the failover continues.
+	// diskTimeout is how long a failover waits for the actives to persist their data: see
+	// [failover.awaitDisks]. It is short, because some durable writes hang during that wait. The
+	// leaving nodes no longer replicate, but the actives still count on them for a majority.
 	diskTimeout = 2 * time.Second
 	// diskStallTimeout ends a wait for disks if not a single vbucket has become ready for that
 	// long.
@@ -57,12 +55,12 @@ const (
 
 var errDisksStalled = errors.New("no progress for a minute")
 
-// awaitDisks makes sure that a node that leaves in a handover has no write that isn't on an
-// active's disk. For each vbucket with a copy on such a node, it waits until the active has
-// persisted the changes that it has now.
+// awaitDisks makes sure that a node that leaves for a planned stop (a handover) takes no write with
+// it that isn't on disk elsewhere. For each vbucket with a copy on such a node, it waits until the
+// active has persisted everything that it has now.
 //
-// It must be called after the streams into the leaving nodes have ended, so that those nodes
-// receive no later changes.
+// Call it after the streams into the leaving nodes have ended, so that those nodes can't receive
+// any later changes.
 func (f *failover) awaitDisks(ctx context.Context) {
 	leaving := lists.Intersect(f.nodes, f.handedOver())
 	concerns := func(c vbmap.Chain) bool {
@@ -79,22 +77,20 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	}
 }
 
-// AwaitInherited is called after the given nodes have handed their actives over, and before they
-// leave. The new actives have inherited durable writes from them. AwaitInherited waits until those
-// writes no longer depend on the leaving nodes, which takes two things:
+// AwaitInherited waits until nodes that have moved their actives away can leave without endangering
+// durable writes. The new actives have inherited those writes, and two things must happen to them:
+//   - They must reach the new active's disk. At the durability level that only persists on the
+//     active, a write might otherwise be on no disk but the leaving node's.
+//   - They must be committed, if the chain has no majority without the leaving nodes. An inherited
+//     write never times out, so its key would refuse reads and writes until the chain had a
+//     majority again.
 //
-//   - The writes are on the new active's disk. One durability level only requires the active to
-//     persist a write, so such a write might otherwise be on no disk but the leaving node's.
-//   - The writes are committed, if the chain has no majority without the leaving nodes. An
-//     inherited write never times out, so its key would otherwise refuse reads and writes until the
-//     chain has a majority again.
+// Clients don't notice the wait, because the leaving nodes still replicate.
 //
-// The leaving nodes still replicate meanwhile, so clients don't notice the wait.
-//
-// AwaitInherited only returns an error if the first condition isn't met. A missing commit is no
-// error, because the commit may be waiting for the disk of a leaving node, and that disk may be the
-// very reason why the node is leaving. If one of the nodes is already known to fail to write to its
-// disk, AwaitInherited doesn't wait at all.
+// AwaitInherited only returns an error if the writes don't reach the new active's disk. A missing
+// commit is just logged, because it may be waiting for a leaving node's disk, and that disk may be
+// the very reason why the node is leaving. If a leaving node is already known to fail to write to
+// its disk, AwaitInherited doesn't wait at all.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return nil
@@ -130,9 +126,9 @@ func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leav
 	return err
 }
 
-// A copyCheck is the condition that [run.awaitCopies] waits for in one vbucket. The argument high
-// is the seqno that the active had when the wait began. The result lists the copies that are still
-// behind, by their positions in the chain, so 0 is the active. It is nil once the condition is met.
+// A copyCheck tells [run.awaitCopies] which copies of one vbucket it still has to wait for. It is
+// given the active's high seqno at the start of the wait, and the current state of the copies. It
+// returns their positions in the chain, where 0 is the active, or nil if the wait is over.
 type copyCheck func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int)
 
 func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int) {
@@ -144,8 +140,8 @@ func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) 
 	return behind
 }
 
-// ofActive turns a condition into a [copyCheck] that names the active as being behind for as long
-// as the condition isn't met.
+// ofActive wraps a yes-or-no condition in a [copyCheck]. Until the condition is met, the check
+// reports the active as the copy to wait for.
 func ofActive(isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool) copyCheck {
 	return func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) []int {
 		if isDone(high, active, replicas) {
@@ -159,10 +155,9 @@ func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
 	losesMajority := func(c vbmap.Chain) bool {
 		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, leaving...)), len(c)) && !slices.Contains(leaving, c.Active())
 	}
-	// Wait twice. Each wait aims for the seqno that the active has when that wait begins. But a
-	// replica only confirms a durable write once it has the whole snapshot with that write, and
-	// that snapshot may end after the first wait's seqno. The second wait covers the rest of the
-	// snapshot.
+	// One wait isn't enough. It only waits for the seqno that the active has when the wait begins.
+	// But a replica only confirms a durable write once it has the write's whole snapshot, which may
+	// end after that seqno. The second wait covers the rest of the snapshot.
 	for range 2 {
 		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, ofActive(canCommit)); err != nil {
 			return err
@@ -182,36 +177,34 @@ func (r *run) awaitDurableOnDisk(ctx context.Context, leaving []string) error {
 	return fmt.Errorf("in %q, durable writes have not reached the disk of %s: %w", r.bucket, advice.And(slow), err)
 }
 
-// hasDurableOnDisk reports whether an active has persisted all its durable writes up to the seqno
-// in the argument high.
+// hasDurableOnDisk reports whether an active has persisted all its durable writes up to the given
+// seqno.
 //
-// The last durable write is taken to be at the higher of the active's prepared and completed
-// seqnos. The prepared seqno alone could be too low. It doesn't advance past a write that is
-// waiting for the active's disk, even if the replicas have confirmed later writes.
+// To find the last durable write, it takes the higher of the active's prepared and completed
+// seqnos. The prepared seqno alone could be too low: it stops at a write that is waiting for the
+// active's disk, even if the replicas have confirmed later writes.
 func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool {
 	return active.Persisted >= min(high, max(active.HighPrepared, active.Completed))
 }
 
-// canCommit reports whether no durable write up to the seqno in the argument high is still waiting
-// for a disk. The active must have persisted that seqno, and one of these must be true:
+// canCommit reports whether none of the durable writes up to the given seqno is still waiting for a
+// disk. The active must have persisted that seqno. In addition, either the active has completed all
+// those writes, or all replicas have persisted the seqno too.
 //
-//   - The active has completed all its durable writes up to that seqno.
-//   - All replicas have persisted that seqno too.
-//
-// The first test alone could fail for ever. It compares the active's completed seqno with its
-// prepared seqno, but a backfill also raises the prepared seqno. So an active that was built by a
-// backfill may seem to have a pending durable write when it has none.
+// The second alternative is needed because the first may never seem true. A backfill raises a
+// copy's prepared seqno, so an active that was built by a backfill can seem to have a pending
+// durable write when it has none.
 func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
 	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
 }
 
-// awaitCopies polls the given nodes until a check has passed for all selected vbuckets. The
-// function in the argument concerns selects the vbuckets by their chains. The check is given the
-// seqno that the vbucket's active had in the first poll.
+// awaitCopies polls the given nodes until the check passes for every vbucket of interest. The first
+// function selects those vbuckets by their chains. The check's target is the seqno that the
+// vbucket's active had in the first poll.
 //
-// If the context ends, or the wait stalls, awaitCopies returns an error, together with the nodes
-// that are known to be behind.
+// If the context ends, or the wait stops making progress, awaitCopies returns an error, and the
+// nodes that it was still waiting for.
 func (r *run) awaitCopies(
 	ctx context.Context, nodes []string, concerns func(vbmap.Chain) bool, check copyCheck,
 ) (behind []string, err error) {
@@ -259,9 +252,9 @@ func (r *run) awaitCopies(
 	return nil, nil
 }
 
-// oldCopiesOn returns the nodes that have left the bucket in a handover, and may still have the
-// copies that they had then. It returns nil if the bucket is or may be ephemeral, because the
-// copies of such a bucket are lost when their node stops.
+// oldCopiesOn returns the nodes that have left the bucket for a planned stop (a handover), and may
+// still have their old copies. It returns nil if the bucket may be ephemeral, because a node loses
+// such copies when it stops.
 func (r *run) oldCopiesOn(ctx context.Context) []string {
 	nodes := r.handedOver()
 	if len(nodes) > 0 && r.MayBeEphemeral != nil && r.MayBeEphemeral(ctx, r.bucket) {
@@ -270,10 +263,10 @@ func (r *run) oldCopiesOn(ctx context.Context) []string {
 	return nodes
 }
 
-// recordFallback records a possible loss if the decision d gives up a vbucket's chain, in order to
-// wait for an old copy: see [view.decideWithoutData]. The argument nodes lists the nodes that have
-// left in a handover, and may have such a copy. Their copies lack everything that was written after
-// the handover. The argument before is the vbucket's chain before the decision.
+// recordFallback records a possible loss of data if a decision has emptied a vbucket's chain
+// because all its copies have vanished: see [view.decideWithoutData]. The vbucket then waits for
+// the given nodes, which have left for a planned stop, to return with an old copy. That copy lacks
+// everything that was written after they left.
 func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
 	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
 		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)
@@ -283,9 +276,8 @@ func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.C
 // discardable returns a function that lists, for a vbucket, the nodes whose copies may be deleted
 // even if they have data that the active lacks. Normally these are the nodes in [Options].Discard.
 //
-// The exception is a vbucket for which the tracker has recorded a possible loss of writes. Nodes
-// that return from a handover are then left off the list, because their copies may still have the
-// lost writes.
+// But if the vbucket is known to have possibly lost writes, the list omits the nodes that are
+// returning from a planned stop (a handover). Their old copies may still have those writes.
 func (p *poll) discardable() func(vb uint16) []string {
 	spared, hasLoss := lists.Intersect(p.options.Discard, p.handedOver()), map[uint16]bool{}
 	if len(spared) > 0 {

@@ -36,8 +36,8 @@ func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 		})
 		p.addHistories(ctx, needed)
 		if len(p.silent) > silent {
-			// A node has stopped answering, so its answer to the poll no longer counts. Any earlier
-			// decision may have relied on that answer.
+			// A node has stopped answering, so its report of its copies is no longer trusted. Any of the
+			// decisions so far may have relied on that report, so make them all again.
 			undecided = all
 		}
 	}
@@ -70,17 +70,18 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	}
 }
 
-// addHistory records the failover log of a copy. For an active it also updates the seqnos. Clients
-// may have written to the active while the nodes were polled, which would otherwise make other
-// copies seem to be ahead.
+// addHistory adds a copy's failover log to the poll. For an active, it also replaces the polled
+// seqnos with the newer ones that came with the log. Otherwise client writes during the poll could
+// make the replicas seem to be ahead of the active.
 //
-// If the log shows that the engine has restarted since the poll, the node counts as silent instead.
+// If the engine turns out to have restarted since the poll, addHistory adds nothing, and the node
+// is treated as if it had never answered.
 func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]
-	// Normally a restart shows in the field Load, the ID that the bucket gets each time an engine
-	// loads it. That ID may be missing, so also check whether the active's failover log has got a
-	// new entry since the poll.
+	// Check whether the engine has restarted since the poll. Load is an ID that changes each time the
+	// engine loads the bucket. It may be missing, so a new entry in an active's failover log also
+	// counts as a restart.
 	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID
 	if history.Load != own.Load || newBranch {
 		p.silent[key.Node] = engineconn.ErrRestarted

@@ -16,9 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file polls the nodes on behalf of package insync, and adds what the tracker needs to know
-// beyond their answers: when silent nodes were last heard from, and how old the files of restarted
-// nodes are.
+// This file polls the nodes for the [insync.Tracker], which records which copies are in sync.
+// Besides the nodes' answers, it tells the tracker when unresponsive nodes were last heard from,
+// and how old the data files of restarted nodes are.
 
 // Watch polls the copies of a bucket, and records which replicas keep up. It must be called every
 // [insync.WatchInterval], and waits no longer than that for the nodes' answers. It may run at the
@@ -47,9 +47,11 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	})
 }
 
-// update calls f with the tracker of the run's bucket, and stores the changed facts, like
-// [Repairer.track]. It then refreshes the run's own copy of the tracker, r.known. In a forecast, it
-// only applies f to that copy.
+// update calls f to change the bucket's [insync.Tracker], and stores the changes, like
+// [Repairer.track]. It then refreshes r.known, the run's snapshot of that tracker.
+//
+// If the run only simulates a failover (see [run].forecast), f changes the snapshot alone, and
+// nothing is stored.
 func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	switch {
 	case !r.forecast:
@@ -83,9 +85,9 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			switch answer, answered := answers[node]; {
 			case answer.Admits:
 			case answered:
-				// The node answers but doesn't admit clients, so it has restarted. It may have
-				// served clients until long after the last poll, so tell the tracker when it was
-				// last heard from before the restart.
+				// The node answers but has client traffic disabled, so it has restarted. It may have served
+				// clients for a long time between the last poll and the restart. Tell the tracker when it
+				// was last heard from before it went down.
 				t.LastHeard(node, r.Workers.Interrupted(node))
 			case !r.Workers.Heard(node):
 				t.LastHeard(node, r.Workers.LastHeard(node))
@@ -102,17 +104,16 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 	})
 }
 
-// correctLoaded works around a flaw in agents before release 1.3, and returns the corrected
-// answers.
+// correctLoaded returns the nodes' answers, corrected for a flaw in agents before release 1.3.
 //
-// For each restarted active, an agent reports the seqno that the copy had in its file. It takes
-// that seqno from the copy's first checkpoint. If the engine has already replaced that checkpoint,
-// an old agent reports 0, so the copy would seem to share no history with its replicas.
-// correctLoaded uses the start of the copy's newest branch instead, as [engineconn.LoadedSeqnos]
-// does in later agents.
+// For each restarted active, an agent reports the last seqno that was in the copy's file, which it
+// reads from the copy's first checkpoint. If the engine has already replaced that checkpoint, an
+// old agent reports 0. The copy would then seem to share no history with its replicas.
+// correctLoaded uses the seqno of the newest failover log entry instead, as later agents do in
+// [engineconn.LoadedSeqnos].
 //
-// It fails if a node stops answering meanwhile. An uncorrected answer must never reach the tracker,
-// because the tracker keeps the seqnos from a node's first answer after a restart.
+// It fails if a node stops answering meanwhile. The uncorrected answer must not be used instead,
+// because the [insync.Tracker] keeps the seqnos from a node's first answer after a restart.
 func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Copies) (map[string]workercmd.Copies, error) {
 	var unknown map[string][]uint16
 	if err := r.peek(ctx, r.doc, func(t *insync.Tracker) { unknown = t.LoadedUnknown(answers) }); err != nil || len(unknown) == 0 {
@@ -142,9 +143,9 @@ func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Co
 	return answers, nil
 }
 
-// ageOfFiles helps to detect restarted nodes that were given older data files. For each node that
-// the tracker suspects of that, it returns the time of the newest change in the node's files. The
-// result is the value for [insync.Poll].Newest.
+// ageOfFiles helps to detect nodes that were restarted with older data files. It asks
+// [insync.Tracker.Suspects] which nodes may be affected, and returns the time of the newest change
+// in each one's files. The result goes into [insync.Poll].Newest.
 func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copies) (map[string]time.Time, error) {
 	var aged []string
 	var branches map[string]insync.Branch
@@ -175,19 +176,18 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 // the replica has reached it.
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
-// confirm polls the given nodes again after a run, so that the tracker sees what the run has
-// achieved. Until it has seen that, the next failover may be refused.
+// confirm polls the given nodes again after a repair or failover, so that the [insync.Tracker]
+// learns which copies are now in sync. Until it has, the next failover may be refused. A node that
+// doesn't answer is not polled again.
 //
-// The first polls follow each other without a delay, and are only made while the tracker is waiting
-// for something, such as a replica that is catching up. If the argument changed is set, at least
-// one poll is made in any case.
+// There are two series of polls (see [confirmDelays]):
+//   - The first has no delays. It continues while the tracker is waiting for something, such as a
+//     replica that is catching up. If the caller says that it has changed something, there is at
+//     least one poll.
+//   - The second has delays. It only continues while a poll is likely to prove that durable writes
+//     no longer depend on a copy that has left the topology: see [insync.Tracker.Proving].
 //
-// The later polls have delays: see [confirmDelays]. They are only made if they are likely to prove
-// that durable writes no longer depend on a copy that has left the topology: see
-// [insync.Tracker.Proving]. Anything else that the tracker is waiting for is left to the janitor's
-// next run.
-//
-// A node that doesn't answer is not polled again.
+// Anything else that the tracker is waiting for is left to the janitor's next run.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change

@@ -29,12 +29,13 @@ type poll struct {
 	// histories has the failover logs that have been read since the poll. A log that couldn't be
 	// read has an empty entry, so that it isn't requested again.
 	histories map[insync.Key][]kv.FailoverEntry
-	// silent has the nodes that have answered the poll, but have failed a later request or have
-	// restarted. They are not queried again. Decisions treat them as if they had never answered,
-	// because what they have reported about their actives may be outdated.
+	// silent has the nodes that answered the poll, but then restarted or failed a follow-up request.
+	// What they reported about their actives may be outdated, so decisions treat them as if they had
+	// never answered. They are not queried again.
 	silent engineconn.Failed
-	// cloned lists the nodes whose answers have their own map of copies, which may be modified. The
-	// maps in the other answers are shared with the tracker, and must not be modified.
+	// cloned supports copy-on-write for the field answers. Each answer's Copies map is shared with
+	// the [insync.Tracker] at first, and must be cloned before it is modified. These are the nodes
+	// for which that has been done.
 	cloned []string
 	// lowerTTLs lists, by node, the vbuckets whose copy has a lower maximum TTL for some collection
 	// than the bucket's manifest has now. [poll.readTTLs] sets it, and only checks the copies that
@@ -79,8 +80,9 @@ func (r *run) pollOf(asked time.Time, answers map[string]workercmd.Copies) *poll
 
 func (p *poll) hasAnswered(node string) bool { _, ok := p.answers[node]; return ok }
 
-// tokenFor returns the token for a command that relies on a node's answer. The token names the
-// incarnation that has answered, so the command fails if the engine has restarted since.
+// tokenFor returns the token for a command that is based on a node's answer to the poll. The token
+// includes the ID that the bucket got when the node's engine loaded it. So the command fails if the
+// engine has restarted since it answered.
 func (p *poll) tokenFor(node string) workercmd.Token {
 	token := p.token
 	token.Load = p.answers[node].Load
@@ -128,12 +130,12 @@ func (p *poll) caseOf(vb uint16) Case {
 	return c
 }
 
-// canReplaceActive reports whether a vbucket's active may have lost changes in a restart, and its
-// replicas are known to be the best copies left. The decision then needn't wait for an answer from
-// the servers outside the chain, just as in a failover.
+// canReplaceActive reports whether a vbucket's active can be replaced without an answer from the
+// servers outside its chain, as in a failover. That is so if the active may have lost changes in a
+// restart, and its replicas are known to be the best copies left.
 //
-// The result is false if the vbucket has a fast-forward chain. That chain means that a move may be
-// unfinished, and only a move could have made a copy outside the chain active.
+// The result is false if the vbucket has a fast-forward chain, because an unfinished move could
+// then have made a copy outside the chain active.
 func (p *poll) canReplaceActive(c Case) bool {
 	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
@@ -146,11 +148,12 @@ func isUnanswered(err error) bool {
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
 }
 
-// Readmit finds the old copies on the joining nodes that can be used again, and returns the chain
-// changes that add those copies to their vbuckets. The function [Readmit] decides on each vbucket.
+// Readmit finds the old copies on the joining nodes that can be reused, and returns the changes
+// that add those nodes to the vbuckets' chains. It applies the package's function [Readmit] to each
+// vbucket. The workers of the joining nodes must be running.
 //
-// Readmit records these changes in the tracker, but the caller has to store them in the map. The
-// workers of the joining nodes must be running.
+// The caller must store the changes in the map. Readmit only reports them to the bucket's
+// [insync.Tracker].
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -161,9 +164,9 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
-	// Ignore the servers that don't answer. An old copy can't be compared with an active that
-	// hasn't answered, so it isn't added to that active's chain. The next repair finds out whether
-	// the missing answer matters.
+	// It is no error if a server doesn't answer. Its actives can't be compared with the old copies,
+	// so their chains just stay as they are. The next repair finds out whether that server is a
+	// problem.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
 	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {
@@ -196,12 +199,11 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	})
 }
 
-// Differences describes how the copies and streams in the nodes' answers differ from the wanted
-// map, with one line for each difference.
+// Differences compares the copies and streams that the nodes have reported with the given map, and
+// returns one line of text for each difference.
 //
-// The argument leaving lists the nodes that should have no copies left, so every copy on them is a
-// difference. On the other nodes, a copy that is in no chain is ignored, because the next repair
-// deletes it.
+// A copy that isn't in its vbucket's chain is normally ignored, because the next repair deletes it.
+// But on the nodes that are leaving, which should be empty, every copy counts as a difference.
 func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {

@@ -7,15 +7,16 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// Promotions remembers the seqnos at which copies were promoted, to correct their failover logs.
+// Promotions remembers the seqnos at which replicas were promoted, in order to correct their
+// failover logs.
 //
-// When an engine promotes a copy, it starts the new branch at the last seqno on disk, even if the
-// copy has more data in memory. Its failover log then claims that the later changes belong to the
-// new branch. If the old active is added back, it has those changes on the old branch, so it seems
-// to have writes that no other node has.
+// An engine starts the promoted copy's new log entry at the last seqno on disk, even if the copy
+// has more data in memory. Suppose that a replica has received seqno 100, but has only persisted
+// 90. Its log then says that its history parts from the old active's at 90. If the old active is
+// added back, it seems to have ten writes that no other node has.
 //
-// The real seqno is only kept in this manager's memory. A later manager doesn't know it, and
-// therefore keeps the copies that seem to have diverged.
+// The real seqnos are only kept in memory. A later manager doesn't know them, so it takes such a
+// copy for diverged, and keeps it.
 type Promotions struct {
 	// branches maps each [bucketVB] to a kv.FailoverEntry: the latest branch for which the engine
 	// has logged too low a start seqno.

@@ -26,16 +26,16 @@ import (
 // a moment to catch up. The node still serves deletes and touches meanwhile. These may be lost,
 // like the writes of a node that is cut off.
 
-// findSlow sets f.slow to the failed-over nodes on which the failover shouldn't try to block
-// writes, because they haven't answered the last poll in time.
+// findSlow sets f.slow to the failed-over nodes that are too slow for the failover to risk blocking
+// their writes. A slow node might block writes, but reply too late. The failover wouldn't know of
+// the block, and would never lift it.
 //
-// Such a node might block writes, but answer too late. The failover wouldn't know of the block, and
-// would never lift it. That does harm if some vbuckets can't be failed over, because they would
-// stay on a node that refuses writes. And that happens when a surviving server doesn't answer. So
-// findSlow only lists any nodes if a surviving server has missed the last poll too.
+// That only does harm if some vbuckets stay on the node because they can't be failed over, which
+// happens when a surviving server is unresponsive. So a node only counts as slow if both it and
+// some surviving server have missed the last poll.
 //
-// findSlow must be called before the failed-over nodes' workers are stopped, because those nodes
-// miss every poll after that.
+// Call findSlow before the failed-over nodes' workers are stopped, because those nodes miss every
+// poll after that.
 func (f *failover) findSlow() {
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
@@ -56,8 +56,8 @@ func (f *failover) quiesce(ctx context.Context) {
 			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), actives, others))
 		})
 		if block != nil {
-			// Writes are blocked, so it doesn't matter if the wait has failed. The comparison of
-			// the copies will show whether everything has arrived.
+			// The node has blocked writes, so the error only concerns the wait for its replicas, and can
+			// be ignored. Comparing the copies later shows whether the replicas have everything.
 			err = nil
 		}
 		return block, err
@@ -89,16 +89,13 @@ func (f *failover) admit(ctx context.Context) {
 	}
 }
 
-// countUnreplicated measures how much a node has left to replicate, after writes to it have been
-// blocked. It counts the changes in the node's actives that no replica has yet. It adds one for
-// each vbucket with a durable write that the active has neither committed nor aborted.
-//
-// The argument actives has the node's own copies, and the argument others has the answers of the
-// other servers. Replicas that don't stream from the node are ignored, because they will get
-// nothing more.
-//
-// The argument persists says whether the node can write to its disk. If it can't, durable writes
-// that wait for that disk aren't counted.
+// countUnreplicated measures how much a node still has to replicate after its writes were blocked.
+// It is given the node's own copies, and the copies that the other servers have reported. For each
+// of the node's actives, it adds up:
+//   - The changes that no replica has received yet. Replicas without a stream from the node are
+//     ignored, because they will get nothing more.
+//   - One, if a durable write is neither committed nor aborted. If persists is false, the node
+//     can't write to its disk, and writes that wait for that disk don't count.
 func countUnreplicated(
 	chains vbmap.Map, node string, persists bool, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies,
 ) (count uint64) {
@@ -126,25 +123,27 @@ func countUnreplicated(
 }
 
 // hasUndecidedWrites reports whether an active may have a durable write that it has neither
-// committed nor aborted. The argument persists says whether the active's node can write to its
-// disk.
+// committed nor aborted. Normally such a write shows as a prepared seqno above the completed seqno.
 //
-// Normally such a write shows as a prepared seqno above the completed seqno. But a write that has
-// to be persisted doesn't raise the prepared seqno until it is on disk. So if the vbucket has ever
-// had a durable write, and the disk works, any unpersisted change counts too. An ephemeral bucket
-// is exempt from that rule, and is recognised by its persisted seqno, which is always 0.
+// But a write that must be persisted only raises the prepared seqno once it is on disk. So any
+// unpersisted change might be such a write, and counts too, except in these cases:
+//   - The vbucket has never had a durable write.
+//   - The node can't write to its disk (persists is false).
+//   - The bucket is ephemeral, which shows as a persisted seqno of 0.
 func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||
 		(durable && persists && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno)
 }
 
-// stallTimeout is how long a failover waits for the replicas of a quiesced node while they make no
-// progress. It is shorter than the timeout of [Workers].Quiesce.
+// stallTimeout limits how long a failover waits for replicas to catch up after it has blocked
+// writes on their active's node. The wait ends once they have made no progress for this long. The
+// value is below the overall timeout of [Workers].Quiesce.
 const stallTimeout = time.Second
 
-// catchUp tracks whether the replicas of a quiesced node make progress. The field least is the
-// lowest count of missing changes so far, and since is when that count was reached.
+// catchUp detects when replicas stop catching up with a node whose writes have been blocked. It
+// remembers the lowest number of unreplicated changes seen so far, and when that number was first
+// seen.
 type catchUp struct {
 	least uint64
 	since time.Time

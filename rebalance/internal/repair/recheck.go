@@ -10,20 +10,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The nodes don't all answer a poll at the same instant. If an active dies just after it has
-// answered, its replicas may already report that their streams are gone. The poll would then show
-// replicas that are cut off from a live active, so they would get gaps. They could never catch up
-// with the dead active, and their gaps would block its failover. So the producer of a stream that
-// has just been lost is queried once more.
+// This file handles an active that dies during a poll. The nodes don't all answer at the same
+// instant, so the active may still answer, while its replicas already report that their streams are
+// gone.
+//
+// It would then seem that the replicas are cut off from a live active, and they would be marked as
+// out of sync. They could never catch up with the dead active, so its failover would be refused. To
+// avoid that, the producer of a newly lost stream is queried once more.
 
 // recheckTimeout is how long [run.recheck] waits for a producer. It only needs to be long enough to
 // detect a refused connection. A producer that doesn't answer in time may merely be slow, so its
 // answer to the poll remains valid.
 const recheckTimeout = time.Second
 
-// recheck queries the producers of newly lost streams again. If such a query fails, recheck removes
-// that producer from the given answers, as if it had died just before the poll. It returns the
-// errors of those producers.
+// recheck finds the nodes that have died just after answering a poll. It queries each node that a
+// replica has newly lost its stream from. If that query fails, recheck removes the node from the
+// given answers, as if it had died before the poll. It returns the errors of those nodes.
 func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) engineconn.Failed {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
@@ -40,10 +42,10 @@ func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) 
 	return failed
 }
 
-// lostProducers returns the nodes that may have died just after they answered the poll. Such a node
-// has reported that it admits clients, but one of its replicas reports that its stream from that
-// node is down. Replicas that are already known to be out of sync are ignored, so that only newly
-// lost streams count.
+// lostProducers returns the nodes that may have died just after answering the poll. The sign is
+// that a node has reported that it serves clients, while a replica reports that its stream from
+// that node is down. Only newly lost streams count, so replicas that are already known to be out of
+// sync are ignored.
 func (r *run) lostProducers(answers map[string]workercmd.Copies) (producers []string) {
 	for node, answer := range answers {
 		for vb, producer := range answer.Wanted {

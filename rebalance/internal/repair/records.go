@@ -27,12 +27,12 @@ type record struct {
 	uuid string
 	// tracker is nil until it has been read from the store.
 	tracker *insync.Tracker
-	// version counts the attempts to store the tracker's facts. [Repairer.Watch] compares it before
-	// and after a poll. If it has changed, another operation has updated the tracker meanwhile, and
-	// the poll's answers may be older than what the tracker knows.
+	// version is incremented by each attempt to write the tracker to the store. If it changes while
+	// [Repairer.Watch] is polling, another operation has updated the tracker. The poll's answers may
+	// then be older than what the tracker already knows.
 	version uint64
-	// matched is the last poll in which the copies and topologies matched the map. It saves
-	// comparing them again while the bucket is idle.
+	// matched caches the last poll whose copies and topologies all matched the map. An idle bucket
+	// keeps giving the same answers, which then needn't be compared with the map again.
 	matched atomic.Pointer[insync.Poll]
 	// interrupted has the interruptions of streams that have yet to be passed to the tracker. It
 	// maps a node to the time of its interruption. It isn't guarded by mu, so that
@@ -78,8 +78,9 @@ func (r *Repairer) withRecord(ctx context.Context, doc store.BucketDoc, f func(*
 	return f(record)
 }
 
-// track calls f with the tracker of a bucket, and then stores the facts if they have changed. If it
-// returns no error, the caller may act on those facts.
+// track calls f with a bucket's [insync.Tracker], and then writes the tracker to the store if it
+// has changed. If track succeeds, everything that f has seen or recorded is stored, so the caller
+// may change nodes or the map on that basis.
 func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error {
 		f(record.tracker)
@@ -118,9 +119,9 @@ func (r *Repairer) Emptied(ctx context.Context, doc store.BucketDoc, node string
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Emptied(node) })
 }
 
-// Refused records that a node was found not to admit clients to a bucket at the given time, so that
-// the status shows that before the next poll: see [insync.Tracker.Refused]. It does nothing if the
-// bucket's tracker hasn't been loaded yet.
+// Refused records that a node was rejecting the bucket's clients at the given time, so that the
+// status can show this without waiting for the next poll: see [insync.Tracker.Refused]. It does
+// nothing if the bucket's tracker hasn't been loaded from the store yet.
 func (r *Repairer) Refused(bucket, node string, at time.Time) {
 	if found, ok := r.records.Load(bucket); ok {
 		record := found.(*record)
@@ -132,20 +133,20 @@ func (r *Repairer) Refused(bucket, node string, at time.Time) {
 	}
 }
 
-// StreamsInterrupted records that the streams into a node may just have ended, in all buckets: see
-// [insync.Tracker.StreamsInterrupted]. It never blocks.
+// StreamsInterrupted tells every bucket's [insync.Tracker] that the replication streams into a node
+// may just have ended. It never blocks.
 func (r *Repairer) StreamsInterrupted(node string) {
 	for _, found := range r.records.Range {
 		found.(*record).interrupted.Store(node, r.now())
 	}
 }
 
-// Claim claims a bucket for an epoch on behalf of another package that sets topologies itself, as a
-// rebalance does.
+// Claim claims a bucket for an epoch. It is for operations outside this package that set the
+// actives' topologies themselves, such as a rebalance.
 //
-// A repair may have taken some replicas out of their topologies, and the tracker then assumes that
-// they confirm no durable writes. But the other package may put any member of a chain into a
-// topology. So Claim first records that all those replicas may confirm durable writes again.
+// Such an operation may put any node of a chain into a topology, including a replica that a repair
+// has removed from it. The bucket's [insync.Tracker] assumes that a removed replica confirms no
+// durable writes. So Claim first tells the tracker to drop that assumption.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)
 	if err != nil {
@@ -157,13 +158,12 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	return r.Maps.Claim(ctx, bucket, epoch)
 }
 
-// Planned must be called once a rebalance has stored its target map, before the first move. It does
-// two things:
-//
-//   - It records the loss of the vbuckets that have no copy left, because the moves will recreate
-//     them empty.
-//   - It stores the purge seqnos of all the moves' sources in one write. [Repairer.RecordSources]
-//     then only has to write again if one of them has changed.
+// Planned must be called after a rebalance has stored its target map, and before its first move. It
+// records two things:
+//   - A loss of data for each vbucket that has no copy left, because its move will recreate it
+//     empty.
+//   - The purge seqnos of the actives that the moves will copy from. Storing them all at once saves
+//     writes: [Repairer.RecordSources] then only has to write if one of them has changed.
 func (r *Repairer) Planned(ctx context.Context, doc store.BucketDoc) error {
 	var changes []store.ChainChange
 	for vb, chain := range doc.Target {
@@ -186,25 +186,26 @@ func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.P
 	})
 }
 
-// AfterRestore drops the facts that may be false because they come from an older copy of the store:
-// see [insync.Tracker.AfterRestore].
+// AfterRestore must be called if the store was restored from an older copy. It makes the bucket's
+// tracker forget whatever may have become untrue since that copy was made: see
+// [insync.Tracker.AfterRestore].
 func (r *Repairer) AfterRestore(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, (*insync.Tracker).AfterRestore)
 }
 
-// Distrust is for a cluster that has lost the nodes that held a majority of its store, so that the
-// remaining store may be out of date. It makes the bucket's tracker drop what it knows about which
-// replicas are in sync, and records a possible loss: see [insync.Tracker.Distrust].
+// Distrust must be called after a majority of the machines with the manager's store have been lost.
+// The surviving copy of the store may be out of date. So Distrust forgets which of the bucket's
+// replicas were in sync, and records a possible loss of data: see [insync.Tracker.Distrust].
 func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// RecordSources stores the purge seqnos of the actives from which the given moves have built new
-// copies. A new copy lacks the tombstones that its source had purged, but its own purge seqno
+// RecordSources stores the purge seqnos of the actives that the given moves have copied from. A
+// newly built copy lacks the tombstones that its source had already purged, but its own purge seqno
 // doesn't show that: see insync/purges.go.
 //
-// It must be called before the new chains are in the map. If the manager died in between, the next
-// manager might otherwise use the new copies while the stored purge seqnos are still too low.
+// Call it before the new chains are stored in the map. In the opposite order, a crash between the
+// two steps would let the next manager use the new copies with purge seqnos that are too low.
 func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error {
 	record := r.record(bucket)
 	vbs, purged := r.readPurges(ctx, bucket, record.sourcesOf(changes))
@@ -217,8 +218,8 @@ func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...
 	return r.store(ctx, bucket, record)
 }
 
-// sourcesOf returns the vbuckets whose moves build a new copy. They are grouped by the node that
-// has the vbucket's active before the move, which is the source of that copy.
+// sourcesOf returns the vbuckets for which the given moves build a new copy. It groups them by the
+// node that the data is copied from, which is the active before the move.
 func (r *record) sourcesOf(changes []store.ChainChange) map[string][]uint16 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -238,8 +239,8 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil {
-		// The tracker isn't loaded, so the moves aren't recorded. At worst, some copies still count
-		// as out of sync, and a failover is refused until the janitor's next run.
+		// Without a loaded tracker, the moves can't be recorded. That is safe. At worst, the moved
+		// copies count as out of sync, so that a failover is refused until the janitor's next run.
 		return nil
 	}
 	for _, change := range changes {
@@ -257,8 +258,8 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 	return s, err
 }
 
-// KnownLosses returns the losses that are possible if the given nodes are failed over. They are the
-// losses that [Repairer.DryRun] would report if its poll found nothing new.
+// KnownLosses returns the data that might be lost if the given nodes were failed over now. Unlike
+// [Repairer.DryRun], it polls no node, and relies on what earlier polls have found.
 func (r *Repairer) KnownLosses(
 	ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool,
 ) (losses []cluster.PossibleLoss, err error) {
@@ -284,8 +285,8 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
 		if err != nil {
-			// The call fails, so the operator won't be shown the losses. Restore the tracker, so
-			// that it keeps reporting them.
+			// The call is about to fail, so the operator won't see the losses that were to be
+			// acknowledged. Undo the change to the tracker, so that they keep being reported.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}
@@ -294,9 +295,9 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 	return losses, err
 }
 
-// Sample returns one failover log entry that is known to be in a node's files of a bucket. The
-// caller can look for that entry in an engine, to find out whether the engine has this node's data.
-// The entry's UUID is 0 if none is known: see [insync.Tracker.Sample].
+// Sample returns a failover log entry that a node's data files for the bucket are known to contain.
+// It serves as a fingerprint: by looking for the entry in an engine, the caller can tell whether
+// that engine has the node's data. The entry's UUID is 0 if none is known.
 func (r *Repairer) Sample(ctx context.Context, doc store.BucketDoc, node string) (sample insync.Branch, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) { sample = t.Sample(node) })
 	return sample, err

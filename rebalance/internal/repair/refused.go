@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file handles incarnations of a bucket that refuse to admit clients because their warm-up
-// couldn't write to disk.
+// This file handles engines that couldn't write to disk while they were warming up a bucket. Such
+// an engine refuses to enable client traffic until the bucket has been unloaded and loaded again.
 
 var errAdmissionRefused = errors.New("the engine couldn't write to its disk when it loaded the bucket; " +
 	"the manager loads the bucket again once there is room")
@@ -28,13 +28,14 @@ func isFinalRefusal(err error) bool {
 	return ok && e.Op == mcbp.OpEnableTraffic && e.Status == mcbp.StatusInternalError && strings.Contains(e.Message, "write failures")
 }
 
-// RefusedIncarnation says that a node's engine has refused to admit clients to a bucket. An
-// incarnation is one lifetime of the bucket in the engine, from when it is loaded until it is
-// unloaded. ID identifies the latest incarnation that has refused.
+// RefusedIncarnation identifies a bucket on a node whose engine has refused to enable client
+// traffic for it. A bucket gets a new ID each time the engine loads it, and each such load is
+// called an incarnation. ID belongs to the latest one for which the engine has refused.
 type RefusedIncarnation struct{ Bucket, Node, ID string }
 
-// RefusedIncarnations returns the incarnations that have refused admission, on the nodes that
-// haven't been admitted since. It covers all buckets whose trackers are loaded.
+// RefusedIncarnations lists the buckets and nodes where an engine has refused to enable client
+// traffic, and still hasn't enabled it. It only covers the buckets whose trackers have been loaded
+// from the store.
 func (r *Repairer) RefusedIncarnations() (incarnations []RefusedIncarnation) {
 	for bucket, found := range r.records.Range {
 		record := found.(*record)
@@ -49,8 +50,8 @@ func (r *Repairer) RefusedIncarnations() (incarnations []RefusedIncarnation) {
 	return incarnations
 }
 
-// ForgetRefusal clears the record that a node has refused admission: see
-// [insync.Tracker.ForgetRefusal].
+// ForgetRefusal forgets that a node's engine has refused to enable client traffic for a bucket.
+// [insync.Tracker.ForgetRefusal] says when to call it.
 func (r *Repairer) ForgetRefusal(ctx context.Context, doc store.BucketDoc, node string) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.ForgetRefusal(node) })
 }

@@ -47,34 +47,34 @@ type Workers interface {
 	// Stop stops the worker of a bucket on a node, and closes its connections. It does not contact
 	// the node.
 	Stop(ctx context.Context, bucket, node string) error
-	// Renew replaces the worker of a bucket on a node whose engine doesn't answer. That ends all
-	// streams into the node, and the new worker has none. For each vbucket, Renew returns the seqno
-	// up to which the node may have confirmed durable writes before its streams ended.
+	// Renew ends all of a bucket's streams into a node whose engine doesn't answer, by replacing the
+	// node's worker with a new one that has no streams. For each vbucket, it returns the highest
+	// seqno that the node may have confirmed for durable writes before then.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
 	// receive messages from its engine.
 	Heard(node string) bool
 	// WritesFail reports whether a node is known to be failing to write to its disk.
 	WritesFail(node string) bool
-	// LastHeard returns when a node last sent something, zero if that is unknown.
+	// LastHeard returns when the last message from a node was received, or the zero time if that is
+	// unknown.
 	LastHeard(node string) time.Time
-	// Interrupted returns when a node that has recovered from an outage was last heard from before
-	// that outage, or the zero time if that is unknown.
+	// Interrupted is for a node that has recovered from an outage. It returns when that outage began,
+	// meaning the time of the node's last message before it, or the zero time if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped is for a node whose worker couldn't be stopped, so that its agent may still have
-	// queued commands. The argument err is the error from Stop.
-	//
-	// Dropped returns the time by which the agent will have discarded those commands, or the zero
-	// time if the agent isn't running. The result ok is false if no such time is known.
+	// Dropped helps when Stop has failed with the given error, so that the node's agent may still
+	// have commands in its queue. It returns the time by which the agent will have discarded them, or
+	// the zero time if the agent isn't running. It returns false if there is no known such time.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
 	// Demote sets a node's copies of the given vbuckets to dead, if they are active. The node needs
 	// no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
-	// Quiesce makes a node refuse writes. It then polls the node's copies, and passes them to the
-	// function enough, until that function returns true or a timeout expires. The node needs no
-	// worker. The result is nil unless the node is known to have blocked writes.
+	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain. It
+	// polls the node's copies and passes them to the given function, until that function returns true
+	// or a timeout expires. It only returns a non-nil Block if the node is known to have blocked
+	// writes. The node needs no worker.
 	Quiesce(ctx context.Context, bucket, node string, enough func(
 		context.Context, map[uint16]kv.VBucketInfo,
 	) bool) (*workercmd.Block, error)
@@ -101,11 +101,11 @@ type Maps interface {
 	Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 	NextEpoch(ctx context.Context) (uint64, error)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	// Check returns an error if the stored map in doc must not be applied to the nodes, for example
-	// because they have a newer map. The argument copies has the nodes' answers to a poll.
+	// Check returns an error if the bucket's stored map must not be applied to the nodes, for example
+	// because they have a newer one.
 	//
-	// A repair calls Check at its start, when it has no answers yet and passes nil. It calls it
-	// again in each round, with that round's answers.
+	// A repair calls Check at its start, with nil for the copies. It calls it again after each poll,
+	// with the copies that the nodes have reported.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
@@ -118,8 +118,10 @@ type Maps interface {
 	KeepGaps(ctx context.Context, bucket string, value []byte) error
 }
 
-// Limits are a run's timeouts for one node. Prepare is for beginning or ending an epoch, Query is
-// for a query, and Apply is for changing all the node's copies of a bucket.
+// Limits has the timeouts for the commands that a repair or failover sends to one node:
+//   - Prepare applies to the commands that begin and end an epoch.
+//   - Query applies to queries.
+//   - Apply applies to a command that may change all the node's copies of a bucket.
 type Limits struct{ Prepare, Query, Apply time.Duration }
 
 // Repairer brings the copies of buckets back in line with their maps. It may be used for several
@@ -143,7 +145,7 @@ func New(e Env) *Repairer {
 	return &Repairer{Env: e, now: time.Now}
 }
 
-// Result is the outcome for one bucket.
+// Result is the outcome of repairing one bucket, or of failing nodes over in it.
 type Result struct {
 	// Epoch is the epoch that the run has taken. It is 0 if the run took none, for example because
 	// [Options].OnlyIfNeeded was set and there was nothing to repair.
@@ -160,8 +162,8 @@ type Result struct {
 	// Kept and Discarded list, by vbucket, the nodes whose diverged copies were kept or deleted, as
 	// in [Decision].
 	Kept, Discarded map[uint16][]string
-	// KeptChanges and DiscardedChanges say how far the copies in Kept and in Discarded have
-	// diverged from their actives.
+	// KeptChanges and DiscardedChanges describe the copies in Kept and in Discarded. For each copy,
+	// they count the changes that only it has, and those that only its active has.
 	KeptChanges, DiscardedChanges cluster.Divergence
 	// Demoted has, by node, the actives that have become replicas because another copy
 	// had more data.
@@ -175,7 +177,8 @@ type Result struct {
 	Problems []error
 }
 
-// run is one repair, failover or dry run of one bucket. It has at most one epoch.
+// run holds the state of one repair, failover or simulated failover of one bucket. If it changes
+// anything, it first takes a new epoch, which it uses throughout.
 type run struct {
 	*Repairer
 	bucket string
@@ -184,41 +187,45 @@ type run struct {
 	// doc is the bucket's document. A run that has claimed the bucket applies its own changes of
 	// chains to this copy too, so the map stays current.
 	doc store.BucketDoc
-	// token has the run's epoch, and goes with every command that changes a node. It is zero until
-	// the run has claimed the bucket.
+	// token is sent with every command that changes a node. It carries the run's epoch, so that
+	// workers can reject the commands of earlier runs. It is zero until [run.claim] has taken an
+	// epoch.
 	token workercmd.Token
-	// ready lists the servers whose workers are prepared for the epoch, so that nothing from an
-	// earlier epoch can change their copies any more. A round only polls and changes these servers.
-	// The others count as not answering.
+	// ready lists the servers whose workers have accepted the run's epoch, so that no earlier
+	// operation can change their copies any more. The repair only polls and changes these servers,
+	// and treats the others as unresponsive.
 	ready []string
 	// unfenced lists, by vbucket, the nodes on which the takeover of an interrupted move may still
 	// be running, because preparing the node for the run's epoch has failed to stop it. The run
 	// leaves those vbuckets unchanged.
 	unfenced map[uint16][]string
-	// rollBack is the set of streams that may roll back their consumer's copy. A stream is added
-	// when it has been refused because it needs a rollback. It is only opened again in a later
-	// round, after the copies have been compared once more.
+	// rollBack is the set of streams that are now allowed to roll their replica back. A stream is
+	// added when its first attempt is refused because it needs a rollback. The second attempt is made
+	// in a later round, after the copies have been compared again.
 	rollBack map[vbmap.Stream]bool
-	// unsaved lists the nodes with restarted actives that have diverged, and whose extra changes
-	// this run has failed to save to files: see decision_unadmitted.go. Later rounds leave those
-	// vbuckets unchanged, instead of deleting the diverged copies.
+	// unsaved lists the nodes whose diverged changes this run has failed to save to files. Each has
+	// an active that diverged from its replicas after a restart: see decision_unadmitted.go. Such a
+	// copy would normally be deleted, but later rounds now leave its vbucket unchanged.
 	unsaved []string
-	// forecast means that the run only asks what a failover would do, and that no real failover is
-	// about to follow. Such a run records nothing in the tracker.
+	// forecast means that the run only simulates a failover, and that no real one is about to follow.
+	// Such a run records nothing in the bucket's [insync.Tracker].
 	//
-	// The reason is that it doesn't poll the nodes that it pretends to fail over, although they
-	// keep running. The tracker would take their missing answers for a fault, and would wrongly
-	// mark copies as out of sync.
+	// The simulation doesn't poll the nodes that it pretends to fail over, although they keep
+	// running. The tracker would take their missing answers for a fault, and wrongly mark copies as
+	// out of sync.
 	forecast bool
-	// checking means that this is a dry run of a failover. Unlike a real failover, it doesn't end
-	// the streams from the failed-over nodes. So a node that doesn't answer the manager, but that
-	// other nodes still hear from, may be accepting writes right now. Its replicas then only count
-	// as in sync if they prove that they keep up with it.
+	// checking means that the run is the dry run of a failover, which needs a stricter test for which
+	// replicas are in sync.
+	//
+	// A real failover first ends the streams from the failed-over nodes, but a dry run doesn't. If
+	// other nodes still hear from a node that doesn't answer the manager, that node may be accepting
+	// writes right now. Its replicas then only count as in sync if they are proven to keep up with
+	// it.
 	checking bool
-	// reinstating means that the run has already been given its one extra round for replicas that
-	// are out of their actives' topologies. Such a replica can only be put back once it has a
-	// stream, so the run makes another round after it has opened those streams. Replicas that are
-	// still out after that round wait for the next run.
+	// reinstating means that the run has used up its one extra round for adding replicas back to
+	// their actives' topologies. That takes an extra round because a replica must first have a
+	// stream, and streams are opened at the end of a round. Replicas that are still left out
+	// afterwards wait for the next run.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool
@@ -312,8 +319,9 @@ func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 	return failed
 }
 
-// prepare prepares the workers on the given servers for the run's epoch. If that fails on a server,
-// the run leaves the server unchanged, and holds the vbuckets that depend on it.
+// prepare announces the run's epoch to the workers on the given servers, so that no earlier
+// operation can change their copies any more. If that fails on a server, the run changes neither
+// that server nor the vbuckets that depend on it.
 func (r *run) prepare(ctx context.Context, servers []string) {
 	ready, failed := r.sendAll(ctx, r.Limits.Prepare, servers, "preparing", workercmd.Prepare{Epoch: r.token.Epoch})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
@@ -331,12 +339,12 @@ func (r *run) release(ctx context.Context) {
 	_, _ = r.sendAll(ctx, r.Limits.Prepare, r.ready, "releasing", workercmd.Release{Token: r.token})
 }
 
-// commit stores the decisions, before any of their actions is carried out. That takes two writes.
-// The first updates the tracker's record, for example with the copies that leave their chains. The
-// second stores the changed chains in the map.
+// commit stores the decisions. Call it before carrying out any of their actions.
 //
-// The order matters if the manager dies between the two writes. The next manager must never find a
-// new chain of which the tracker knows nothing.
+// It makes two writes. The first updates the bucket's [insync.Tracker], for example about the
+// copies that leave their chains. The second stores the new chains in the map. With that order, a
+// crash in between never leaves the next manager with a new chain that the tracker knows nothing
+// about.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	now, handedOver := r.now().UTC(), r.oldCopiesOn(ctx)
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {

@@ -8,13 +8,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// reservations keep repairs from deleting the old copies on nodes that join a bucket, so that moves
-// can resume from those copies. No chain names these copies yet, so a repair would take them for
-// leftovers.
+// reservations protects the old copies on nodes that are joining a bucket, so that moves can resume
+// from them instead of starting from scratch. These copies are in no chain yet, so a repair would
+// otherwise delete them as leftovers.
 //
-// Reservations belong to the [Repairer], and not to one run, because a run may already be in
-// progress when a node joins. They are not stored. If they are lost, the copies merely have to be
-// rebuilt from scratch.
+// Reservations apply to all repairs of a [Repairer], including one that is already running when a
+// node joins. They are only kept in memory. If they are lost, the copies merely have to be rebuilt.
 type reservations struct {
 	mu       sync.Mutex
 	byBucket map[string]reservation
@@ -24,9 +23,9 @@ type reservations struct {
 type reservation struct {
 	// nodes are the joining nodes.
 	nodes []string
-	// target is the map that the rebalance is going to move to. Only the copies that it names stay
-	// reserved. It is nil until the rebalance has chosen its map, and all copies on the joining
-	// nodes are reserved until then.
+	// target is the rebalance's target map. An old copy only stays reserved if this map assigns its
+	// vbucket to its node. Until the rebalance has chosen a map, target is nil, and all copies on the
+	// joining nodes are reserved.
 	target vbmap.Map
 	// stale has the nodes whose copies the last repair has found stale, by vbucket.
 	stale map[uint16][]string
@@ -78,7 +77,8 @@ func (r *reservations) Reserved(bucket string) []string {
 	return slices.Clone(r.byBucket[bucket].nodes)
 }
 
-// EndReservations lets the next repair delete the copies that no move has used.
+// EndReservations undoes all calls of [reservations.Reserve]. The next repair may then delete the
+// old copies that the rebalance hasn't reused.
 func (r *reservations) EndReservations() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,8 +95,8 @@ func (r *reservations) reservedNodes(bucket string, vb uint16) []string {
 	return lists.Intersect(reserved.nodes, reserved.target[vb])
 }
 
-// Stale returns the nodes whose copies a move has to delete instead of reusing them, according to
-// the last repair.
+// Stale returns the nodes whose old copies of a vbucket can't safely catch up, as the last repair
+// has found. A move must delete such a copy instead of reusing it.
 func (r *reservations) Stale(bucket string, vb uint16) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

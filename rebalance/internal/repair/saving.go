@@ -34,15 +34,15 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded is called before the given decisions are carried out. For each copy that they would
-// delete although it has data that the active lacks, it saves that data to files.
+// saveDiscarded backs up the data that the given decisions would destroy, and must be called before
+// they are carried out. For each copy that is to be deleted, it saves to files the changes that the
+// active lacks.
 //
-// If it returns true, the decisions are outdated, and the caller must poll and decide again before
+// If it returns true, the decisions are outdated. The caller must then poll and decide again before
 // it changes anything. That happens in two cases:
-//
-//   - Saving has changed the states of copies, because a dead copy has to be made a replica to be
-//     read.
-//   - A save has failed, so the copies that weren't saved must now be kept.
+//   - The states of copies have changed, because a dead copy can only be read after it has been
+//     made a replica.
+//   - A copy couldn't be saved, and must now be kept.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
@@ -59,10 +59,10 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 		case err != nil && agreed:
 			return false, err
 		case err != nil:
-			// The caller hasn't asked to discard this node's copies. They are restarted actives
-			// that have diverged, and their changes can't be saved, so the next round leaves their
-			// vbuckets unchanged. Don't fail the run, because the clients of the node's other
-			// vbuckets are waiting.
+			// It was the repair itself, and not the caller, that chose to discard these copies: they are
+			// restarted actives that have diverged. Since they can't be saved, have the next round leave
+			// their vbuckets unchanged. Don't abort the run, because the clients of the node's other
+			// vbuckets are waiting for it.
 			p.recordFailure(err)
 			p.unsaved, did = append(p.unsaved, node), true
 		}
@@ -90,13 +90,13 @@ func (p *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (s
 	return saved, nil
 }
 
-// Save saves the diverged changes of a node that is not one of the bucket's servers, and deletes
-// nothing. The node must have loaded the bucket, and must have no active copies. Nothing else may
-// change the bucket meanwhile.
+// Save saves to files the changes that a node has, but that the bucket's actives lack. It deletes
+// nothing. The node must have loaded the bucket, but must not be one of its servers, and must have
+// no active copies. Nothing else may change the bucket meanwhile.
 //
-// If the argument whole lists vbuckets, Save only handles those, and saves the node's entire copies
-// of them, rather than just the diverged changes. The node must not be in those vbuckets' chains,
-// but it may be a server for other vbuckets.
+// If vbuckets are given, Save instead saves the node's entire copies of those vbuckets, and ignores
+// all others. The node may then be one of the bucket's servers, as long as it isn't in those
+// vbuckets' chains.
 func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	run := r.begin(doc.Name)
 	if err := r.Maps.Check(ctx, doc, nil); err != nil {
@@ -132,9 +132,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
 		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
-			// There is nothing to save, for one of two reasons. Either the active has all the data
-			// of the node's copy. Or the vbucket's chain is empty, and the copy that the node has
-			// kept since its handover is going to become the active.
+			// There is nothing to save if the active has all the data of the node's copy. Nor is there if
+			// the chain is empty and the node is returning from a planned stop, because its copy is then
+			// going to become the active.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

@@ -20,9 +20,9 @@ import (
 // needlessly.
 const purgeTimeout = time.Second
 
-// readPurges reads purge seqnos. The argument sources lists the vbuckets to read on each node. The
-// results are the arguments for [insync.Tracker.Purged]: all those vbuckets, and the purge seqnos
-// that could be read.
+// readPurges reads the purge seqnos of the given vbuckets, which are listed by node. It returns all
+// vbuckets that it has asked about, and the seqnos that it could read. Pass both to
+// [insync.Tracker.Purged].
 func (r *Repairer) readPurges(ctx context.Context, bucket string, sources map[string][]uint16) (vbs []uint16, seqnos map[uint16]uint64) {
 	if len(sources) == 0 {
 		return nil, nil
@@ -43,9 +43,10 @@ func (r *Repairer) readPurges(ctx context.Context, bucket string, sources map[st
 	return vbs, seqnos
 }
 
-// readSources reads the purge seqnos that the tracker needs before it evaluates the given poll.
-// These are the purge seqnos of the actives with a replica that has just caught up, according to
-// that poll: see [insync.Tracker.Sources]. The results are those of [Repairer.readPurges].
+// readSources reads the purge seqno of each active that has a replica that has just caught up,
+// according to the given poll. The replica lacks the tombstones that the active had already purged,
+// so the tracker needs these seqnos before it evaluates the poll: see [insync.Tracker.Sources]. The
+// results are as for [Repairer.readPurges].
 func (r *Repairer) readSources(ctx context.Context, bucket string, in insync.Poll) (vbs []uint16, seqnos map[uint16]uint64) {
 	var sources map[string][]uint16
 	record := r.record(bucket)
@@ -64,13 +65,13 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 	}
 }
 
-// readTTLs finds the copies that may have missed the raise of a maximum TTL, and keeps them in
-// p.lowerTTLs. Such a copy has a lower maximum TTL for some collection than the bucket's manifest.
+// readTTLs finds the old copies that may have missed the raise of a maximum TTL, and lists them in
+// p.lowerTTLs. In such a copy, some collection has a lower maximum TTL than in the bucket's
+// manifest. A node that can't be asked is treated as if it hadn't answered the poll.
 //
-// It only checks copies that are about to catch up by resuming a stream: see [poll.wouldResume].
-// They must also be in a chain, be reserved for a move, or be on one of the given joining nodes.
-//
-// A node that can't be asked is treated as if it hadn't answered the poll.
+// It only checks the copies that are about to resume a stream (see [poll.wouldResume]), and that
+// are going to be used: those in a chain, those reserved for a move, and those on the given joining
+// nodes.
 func (p *poll) readTTLs(ctx context.Context, joining []string) {
 	if len(p.doc.Collections) == 0 {
 		return
@@ -98,7 +99,8 @@ func isOld(node string, chain vbmap.Chain, gaps map[string]insync.Gap) bool {
 	return behind || !chain.Contains(node)
 }
 
-// producerOf returns the value of [Copy].Producer for a node's copy.
+// producerOf returns the node that a copy is set up to replicate from. It returns "" if the copy is
+// outside the chain, or if its node has client traffic disabled.
 func (p *poll) producerOf(vb uint16, node string) string {
 	if answer := p.answers[node]; answer.Admits && p.doc.Map[vb].Contains(node) {
 		return answer.Wanted[vb]
@@ -106,17 +108,17 @@ func (p *poll) producerOf(vb uint16, node string) string {
 	return vbmap.Undefined
 }
 
-// wouldResume reports whether a node's copy would catch up from its existing data if it were given
-// a stream. That is so if the copy isn't empty, has no stream yet, and is either outside the chain
-// or not in sync.
+// wouldResume reports whether a node has an old copy of a vbucket, from which a new stream would
+// resume. That is a copy that has data, has no stream yet, and is either outside the chain or not
+// in sync.
 func (p *poll) wouldResume(vb uint16, node string) bool {
 	return p.answers[node].Copies[vb].HighSeqno > 0 && p.producerOf(vb, node) == vbmap.Undefined &&
 		isOld(node, p.doc.Map[vb], p.known.Gaps(vb, p.doc.Map[vb]))
 }
 
-// mayBeStale reports whether a copy must not get a stream, because it may be stale. It is a simpler
-// check than [view.isStale], for held vbuckets, whose copies haven't been compared with their
-// active.
+// mayBeStale reports whether an old copy may have to be rebuilt from scratch, and so must not get a
+// stream. It replaces [view.isStale] for vbuckets that the repair leaves unchanged. Their copies
+// haven't been compared with the active, so this check looks at the copy alone.
 func (p *poll) mayBeStale(vb uint16, node string) bool {
 	if !p.wouldResume(vb, node) {
 		return false

@@ -22,9 +22,8 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
-		// errNewMap means that the connection was new, that its first check has found a newer map
-		// than m, and that no request was sent. Most vbuckets are still where m says, so send the
-		// requests anyway.
+		// errNewMap means that nothing was sent: a new connection first fetches the node's map, and
+		// that map was newer than m. Most vbuckets are still where m says, so send the requests anyway.
 		if errors.Is(err, errNewMap) {
 			return c.sendTo(ctx, w, batch)
 		}
@@ -53,9 +52,11 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 					continue
 				}
 			}
-			// The remaining requests haven't been sent. Split them into new parts in three cases:
-			// the map has changed, another call has started to use one of their keys, or the lock
-			// p.behind, which they were waiting for, has been released.
+			// The rest of the batch hasn't been sent. Route it again, as a new batch, if one of these has
+			// happened:
+			//   - The map has changed.
+			//   - Another call has started to use one of its keys.
+			//   - The lock that it was waiting for, p.behind, has been released.
 			newest, _ := c.latest()
 			goesOn := err == nil || errors.Is(err, errNewMap) || errors.Is(err, errBusyKey)
 			if goesOn && newest != nil && newest.identity() == m.identity() {
@@ -67,28 +68,27 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 	})
 }
 
-// A part is a subset of a batch's requests that one goroutine sends. Requests belong to the same
-// part if all the fields below are equal. The goroutine pipelines plain writes, and sends durable
-// writes one by one.
+// A part identifies a subset of a batch's requests that one goroutine sends. [Client.split]
+// computes this struct for each request, and puts requests with equal values together. The
+// goroutine pipelines non-durable writes, and sends durable writes one by one.
 type part struct {
 	group
 	addr string
-	// The field key is the document key of the part's requests, if another call is using that key.
-	// These requests may have to wait for the other call, so they get a part of their own.
-	// Otherwise the field is empty.
+	// The field key is normally empty. If another call is using a request's document key, the field
+	// is set to that key. The request then gets a part of its own, so that its wait for the key
+	// doesn't hold up the rest of the batch.
 	key string
-	// The field behind is the lock of an earlier batch that has returned without its answers, and
-	// therefore still holds its keys. It is set instead of the field key if no other call is using
-	// the request's key.
+	// The field behind is set if a request's key is only locked by an earlier batch that has returned
+	// without its replies, for example after a timeout. It is that batch's lock, and replaces the
+	// field key.
 	//
-	// All requests that wait for the same lock form one part. So a caller that repeats a batch
-	// needs one goroutine, instead of one for each key. That goroutine sends the part's first
-	// request on its own, which waits for the lock. It then splits the remaining requests into new
-	// parts.
+	// All requests that wait for this lock then form one part, so a retry of the batch needs one
+	// goroutine instead of one for each key. That goroutine sends just the first request, which waits
+	// for the lock. Afterwards it splits the other requests into new parts.
 	behind *keyLock
-	// sender is a number that [Client.split] assigns to each vbucket with durable writes. Writes
-	// with different numbers are in different parts, and so are sent in parallel. It is 0 for plain
-	// writes.
+	// sender spreads a batch's durable writes over several goroutines, so that they are sent in
+	// parallel. [Client.split] numbers the goroutines from 1, and assigns the vbuckets to them in
+	// turn. The field is 0 for non-durable writes.
 	sender int
 }
 
@@ -151,7 +151,8 @@ func (c *Client) sendTo(ctx context.Context, w *call, batch []mcbp.Packet) (answ
 	return answers, err
 }
 
-// groupBy returns, for each label, the indexes of the items that have it, in ascending order.
+// groupBy calls the given function on each item, and groups the items by the result. Each group
+// lists the indexes of its items in ascending order.
 func groupBy[Item any, L comparable](items []Item, label func(Item) L) map[L][]int {
 	groups := map[L][]int{}
 	for i, item := range items {

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// attemptTimeout is how long a read waits for its answer. It is also how long a write waits on
-	// a connection on which the node answers nothing at all.
+	// attemptTimeout is how long a read waits for its reply. A write may wait longer, and only times
+	// out once no reply at all has arrived on its connection for this long.
 	attemptTimeout = 10 * time.Second
 	// defaultTimeout is the default for [Options].Timeout. It leaves time for a few attempts, even
 	// if each runs into attemptTimeout.
@@ -78,9 +78,8 @@ type Client struct {
 	// nodes holds the state of the writes to each node, by address: the locks on keys, and the
 	// connections for writes. Entries are never removed.
 	nodes map[string]*nodeWrites
-	// closed is set by Close. After that, the client creates no more sessions. And a call that
-	// returns with unanswered writes releases the lock on its keys at once, instead of keeping it
-	// until the answers arrive.
+	// closed is set by Close. From then on the client opens no new connections, and no longer keeps
+	// keys locked for writes that haven't been answered when their call returns.
 	closed bool
 	// crash is set if the goroutine that polls for maps has panicked. All further operations then
 	// fail with this error.
@@ -265,10 +264,9 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 
 // connect returns a session's connection, and logs in if necessary.
 //
-// If the map in the argument routed isn't nil, connect also calls [Client.checkBucket] to verify
-// that the connection is bound to that map's bucket. If the check fails, connect returns the
-// connection together with the error, and the result isSilent reports whether the check has timed
-// out.
+// If it is given a map, it also verifies that the connection is bound to that map's bucket: see
+// [Client.checkBucket]. If that check fails, connect returns the connection as well as the error.
+// isSilent then reports whether the check has timed out.
 func (c *Client) connect(ctx context.Context, session *session, routed *Map, addr string) (node *kv.Client, isSilent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -279,16 +277,15 @@ func (c *Client) connect(ctx context.Context, session *session, routed *Map, add
 	return node, ctx.Err() != nil, err
 }
 
-// checkBucket returns an error unless the connection is bound to the right bucket. That is the
-// bucket described by the argument routed, the map from which the caller has chosen the node and
-// the vbuckets.
+// checkBucket returns an error unless a connection is bound to the same bucket as the given map, by
+// which the caller has routed its requests.
 //
-// The check is needed because a bucket may have been deleted, and created again with another number
-// of vbuckets. Requests that were routed by the old map would then put their keys into the wrong
-// vbuckets, and the node wouldn't object.
+// The bucket may have been deleted, and created again with a different number of vbuckets. Requests
+// that were routed by the old map would then put their keys into the wrong vbuckets, and the node
+// wouldn't object.
 //
-// checkBucket asks the node for its map. Once a connection has passed the check, the node isn't
-// asked again on that connection.
+// checkBucket finds out by asking the node for its map. Once a connection has passed the check, it
+// doesn't ask again.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
 	if known := session.checked.Load(); known != nil && known.conn == node && known.bucket == routed.identity() {
 		return nil

@@ -8,15 +8,15 @@ import (
 
 // This file works out which requests may wait inside an engine, and for which nodes.
 
-// groupOf returns the [group] of a call to the vbucket vb. The argument isForwarded means that the
-// call doesn't go to the map's active, but to the node that a rebalance is moving vb to.
+// groupOf returns the [group] of a write to a vbucket, which decides with which other writes it may
+// share a connection. isForwarded means that the write goes to the node that a rebalance is moving
+// the vbucket to, instead of to the map's active.
 //
-// A plain write is grouped with the durable writes if it may have to wait inside the engine, as
-// they do. That happens in two cases:
-//
+// A write that asks for no durability is still treated as durable if it may block inside the
+// engine. That happens in two cases:
 //   - The bucket has a minimum durability, which makes every write durable.
-//   - The write goes to the node that vb is moving to. That node holds requests back until its
-//     takeover is complete.
+//   - The write is forwarded. The receiving node holds requests back until its takeover is
+//     complete.
 func (m *Map) groupOf(kind Kind, vb uint16, isForwarded bool) group {
 	if kind == PlainWrite && (isForwarded || m.hasMinimum()) {
 		kind = DurableWrite

@@ -12,8 +12,9 @@ import (
 // is missing. So errors.Is and errors.As find everything in the cause, except for that status.
 type notServedError struct{ cause error }
 
-// hideNotFound wraps err in a [notServedError] if it has the status of a missing document. Use it
-// for every error that isn't the node's answer to the caller's own request.
+// hideNotFound keeps callers from mistaking err for "document not found". If err has that status,
+// it is wrapped in a [notServedError]. Use it for every error other than the node's reply to the
+// caller's own request.
 func hideNotFound(err error) error {
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return &notServedError{err}

@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// This file keeps the client with its bucket. An address and a name don't identify a bucket: a seed
-// may have left the cluster and joined another one, with the same credentials and a bucket of the
-// same name.
+// This file keeps the client from switching to another bucket of the same name by mistake. An
+// address and a name don't identify a bucket: a seed node may have left the cluster and joined
+// another one, with the same credentials and bucket name.
 //
-// So the seeds have to agree at the start. From then on, the client only accepts maps that are
-// related to its own; see [Map.isRelated]. The exception is a cluster that has started over with a
-// new store, and therefore has new UUIDs. The client only follows such a change if the nodes in its
+// So at the start, all seeds must agree on the bucket. From then on, the client only accepts maps
+// with the same bucket UUID or cluster UUID: see [Map.isRelated]. But both UUIDs change if a
+// cluster starts over with a new store. The client only accepts such a change if the nodes in its
 // old map confirm it.
 
 // bootstrap gets the client's first map. It asks all seeds, and keeps the newest of their maps.
@@ -83,15 +83,17 @@ func Disagreement(seeds, uuids []string) string {
 	return strings.Join(groups, "; ")
 }
 
-// surveyInterval is the minimum time between two attempts to resolve a dispute. Without it, every
-// request to the node with the other bucket would make the client ask all nodes.
+// surveyInterval is the minimum time between two attempts of [Client.resolveDispute] to ask all
+// nodes which bucket they have. Without it, every request to a node that has a different bucket of
+// the same name would trigger another attempt.
 const surveyInterval = time.Second
 
-// resolveDispute decides whether the client should switch to a different bucket. It does nothing
-// unless one of the nodes in the client's map has sent the map of such a bucket.
+// resolveDispute handles the case that a node in the client's map has reported a different bucket
+// of the same name. It does nothing unless that has happened.
 //
-// It then asks all nodes for their maps. The client switches if a majority of the nodes in its map
-// have the same new bucket, and none of those that answer still has the old one.
+// It asks all nodes for their maps. Only the nodes in the client's current map get a vote. The
+// client switches if a majority of them have the same new bucket, and none of them reports the old
+// one.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchTimeout {
 		// ctx ends too soon for the nodes to answer. Leave the decision to [Client.poll], which

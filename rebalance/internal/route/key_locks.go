@@ -12,7 +12,8 @@ import (
 // nodeWrites is the state of the client's writes to one node. The client's mutex guards it, and
 // all its locks and lanes.
 type nodeWrites struct {
-	// lanes has a fixed number of lanes for each kind of writes, and none for reads.
+	// lanes has the connections for writes: a pool of fixed size for each [Kind] of write. The entry
+	// for reads is empty.
 	lanes [kinds][]*lane
 	// keys has the queue of locks for each key that is in use. A lock stays in the queues of all
 	// its keys until its last call is released. No queue is empty, and the first lock of a queue is
@@ -23,19 +24,23 @@ type nodeWrites struct {
 	waiting map[group][]*keyLock
 }
 
-// keyLock is the right to write some keys on one lane, or the request for that right. Several calls
-// to the same key may share a lock: they all use its lane, so the node executes them in order.
+// keyLock is a lock on the document keys that a call writes. It represents both a request that is
+// still waiting and a lock that has been granted.
+//
+// Several calls to the same key may share a lock. They then all use the same connection, so the
+// node executes them in order.
 type keyLock struct {
 	// call is the call that created the lock. Any other calls that share the lock write the same
 	// key, and are of the same [Kind].
 	*call
 	// phase only moves forward.
 	phase phase
-	// lane is nil until the phase awaitingLane has ended. After that it never changes.
+	// lane is the connection on which the lock's writes are sent. It is nil until one has been
+	// assigned, and never changes after that.
 	lane *lane
-	// calls counts the calls that hold the lock or wait for it. A call that has returned with
-	// unanswered writes still counts. When the count drops to 0, the lock is removed from the
-	// queues of its keys.
+	// calls is the number of calls that share the lock, whether or not it has been granted. A call
+	// that has returned, for example after a timeout, still counts until its writes are answered.
+	// When the number drops to 0, the lock is released.
 	calls int
 	// callsInDoubt counts the lock's calls that have returned without an answer. The node may still
 	// execute their writes. So while the count is above 0, no other lock may get ahead of this one
@@ -50,16 +55,16 @@ type keyLock struct {
 type phase uint8
 
 const (
-	// awaitingKeys means that another lock is ahead in the key's queue. A lock with several keys
-	// never waits in this phase: it is only created if all its keys are free.
+	// awaitingKeys means that the lock is queued behind another lock on the same key. That only
+	// happens to a lock with a single key, because a lock with several keys is only created if they
+	// are all free.
 	awaitingKeys phase = iota
 	// awaitingLane means that the lock has reached the front of the queue of each of its keys, and
 	// is waiting for a [lane] on which to send its writes.
 	awaitingLane
-	// overtaken means that the lock has got its [lane], but is no longer first in its key's queue.
-	// Plain writes went ahead of it while it was waiting for the lane, and it now waits for those
-	// writes to finish. In this phase, new plain writes queue behind the lock, so that it doesn't
-	// starve.
+	// overtaken means that the lock has its connection, but must wait for its key again. While it was
+	// waiting for the connection, non-durable writes to the key were allowed to go first, and they
+	// have yet to finish. No further writes may go first now, so that the lock doesn't starve.
 	overtaken
 	// writing means that the lock is granted, and that its calls may send their requests.
 	writing
@@ -101,13 +106,12 @@ func (n *nodeWrites) enqueue(w *call) *keyLock {
 	return lock
 }
 
-// placeIn returns the index at which the call w is to be inserted into the queue of locks for its
-// key. Normally that is the end of the queue.
+// placeIn returns the index at which a call joins the queue of locks for its key. Normally that is
+// the end of the queue.
 //
-// But w needn't wait for certain locks: see [call.mayPassLockWithoutLane] and
-// [call.mayPassCallback]. It goes ahead of the first such lock in the queue. The search runs from
-// the back, and stops at a granted lock that w does have to wait for, so w never gets ahead of such
-// a lock.
+// But a call may jump ahead of certain locks: see [call.mayPassLockWithoutLane] and
+// [call.mayPassCallback]. It then goes in front of the earliest such lock that it can reach without
+// passing any other lock that has been granted.
 func (w *call) placeIn(queue []*keyLock) int {
 	at := len(queue)
 	for i, lock := range slices.Backward(queue) {
@@ -132,31 +136,30 @@ func (w *call) mayPassLockWithoutLane(lock *keyLock) bool {
 	return w.kind == PlainWrite && lock.kind != PlainWrite && lock.phase == awaitingLane
 }
 
-// mayPassCallback reports whether the call w may go ahead of a lock that is held by running
-// callbacks (see [Callback]).
+// mayPassCallback reports whether the call w may jump ahead of a lock that running callbacks hold
+// (see [Callback]).
 //
-// That is only safe if none of those callbacks has returned with unanswered writes. They then all
-// run concurrently with w, so the client promises no order between their writes and w. If it is
-// safe, w goes ahead in three cases:
-//
-//   - A callback has made the call w. If w waited, it could wait for its own caller for ever.
-//   - w is a single plain write. The node may refuse it while a callback's durable write to the key
-//     is pending, but w is then simply retried.
-//   - The callbacks haven't used their connection for a while. One of them may be waiting for w.
-//     The first case misses that if the callback has made the call with a context other than the
-//     one that it was given.
+// It may not if one of those callbacks has already returned with unanswered writes, because those
+// must be executed before w. Otherwise they are all concurrent with w, so either order is correct.
+// w then goes first in three cases:
+//   - w was made from inside a callback, with the callback's context. If w waited, it could
+//     deadlock with its own caller.
+//   - w is a single non-durable write. The node may refuse it while a callback's durable write to
+//     the key is pending, but it is then simply retried.
+//   - The callbacks haven't used their connection for a while. One of them may have made w with a
+//     different context, and be waiting for it.
 func (w *call) mayPassCallback(lock *keyLock) bool {
 	isRunningCallback := lock.kind == Callback && lock.phase == writing && lock.callsInDoubt == 0
 	isSinglePlainWrite := w.kind == PlainWrite && !w.isBatch
 	return isRunningCallback && (w.isNested || isSinglePlainWrite || lock.lane.isUnused())
 }
 
-// lockToShare returns an existing lock that the call w can share, or nil. The argument ahead lists
-// the locks that are ahead of w in its key's queue.
+// lockToShare returns a lock that a call can share instead of creating its own, or nil. It chooses
+// among the given locks, which are ahead of the call in its key's queue.
 //
-// The search runs from the back of the queue. It may skip a lock that w can't share, but only if
-// that lock is itself still waiting for the key. The calls of such a lock haven't been sent, so it
-// doesn't matter whether w is executed before or after them.
+// It searches from the back of the queue, and may skip locks that are themselves still waiting for
+// the key. Their writes haven't been sent, so it doesn't matter whether this call is executed
+// before or after them. The search ends at any other lock that can't be shared.
 func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 	for _, lock := range slices.Backward(ahead) {
 		if lock.canBeSharedBy(w, len(ahead) == 1) {
@@ -169,13 +172,13 @@ func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 	return nil
 }
 
-// canBeSharedBy reports whether w, a call with one key, may share the lock. Calls that share a lock
-// use the same connection. So a durable write never shares its lock, because no request may be sent
-// behind a durable write on its connection.
+// canBeSharedBy reports whether a call with a single key may share the lock. Calls that share a
+// lock are pipelined on one connection. So a durable write never shares, because nothing may be
+// sent behind it on its connection.
 //
-// The argument isAlone means that this is the only lock ahead of w in the key's queue. Once the
-// lock has its [lane], w may only share it if isAlone is set. Without that rule, a steady stream of
-// new calls could keep the lock in use for ever, and starve the locks that wait behind it.
+// Once the lock has its connection, a call may only join if no other lock is queued between them,
+// which the caller reports in isAlone. Otherwise a steady stream of new calls could keep the lock
+// in use for ever, and starve the locks behind it.
 func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	isCompatible := lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1
 	if !isCompatible || lock.calls >= maxCalls {
@@ -187,11 +190,12 @@ func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	return isAlone && lock.lane.takesMore()
 }
 
-// overtake is called while the call w waits for the given lock. It moves w forward in its key's
-// queue if w no longer has to wait for one of the locks ahead. That happens, for example, when the
-// callback that holds such a lock stops using its connection: see [call.placeIn].
+// overtake checks whether a waiting call may now jump ahead in its key's queue, and moves it if so.
+// For example, a callback that holds the key may have stopped using its connection since the call
+// was queued: see [call.placeIn].
 //
-// It returns the lock that w must wait for from now on, which is the given lock if w hasn't moved.
+// It returns the lock that the call must wait for from now on. If the call hasn't moved, that is
+// the lock that it had before.
 func (n *nodeWrites) overtake(w *call, lock *keyLock) *keyLock {
 	if lock.phase != awaitingKeys {
 		return lock
@@ -213,9 +217,9 @@ func (lock *keyLock) addCalls(count int) {
 	}
 }
 
-// advance is called for a lock that is at the front of the queues of its keys. If the lock was
-// waiting for its keys, it now waits for a [lane]. If it already has a lane, and was only waiting
-// for the writes that had overtaken it, it is granted. In any other phase, nothing changes.
+// advance moves a lock to its next phase once no other lock is ahead of it on any of its keys. A
+// lock without a connection begins to wait for one. A lock that already has its connection is
+// granted. If the lock wasn't waiting for its keys, nothing changes.
 func (n *nodeWrites) advance(lock *keyLock) {
 	switch lock.phase {
 	case awaitingKeys:
@@ -233,7 +237,8 @@ func (lock *keyLock) grant() {
 	close(lock.granted)
 }
 
-// assignLanes gives lanes to the waiting locks of a group, in order, until none is left for them.
+// assignLanes hands out connections (lanes) to the locks of one [group] that are waiting for one,
+// in queue order. It stops at the first lock for which no lane is available.
 func (n *nodeWrites) assignLanes(g group) {
 	for len(n.waiting[g]) > 0 {
 		lock := n.waiting[g][0]
@@ -256,8 +261,8 @@ func (n *nodeWrites) assignLanes(g group) {
 	}
 }
 
-// release takes one call out of its lock, whether or not the lock was granted. After the last call,
-// it passes the keys and the lane on to the locks that wait for them.
+// release ends one call's share in a lock, whether or not the lock was granted. If that was the
+// last call, the lock's keys and its connection are passed on to the locks that wait for them.
 func (n *nodeWrites) release(lock *keyLock) {
 	lock.addCalls(-1)
 	if lock.calls > 0 {
@@ -284,16 +289,17 @@ func (n *nodeWrites) release(lock *keyLock) {
 	}
 }
 
-// passOverLateWrites is called on a lock that is being released. If that lock was granted to a
-// durable write, it reorders a queue of waiting locks, so that the next write to be sent has enough
-// time to finish. Only locks in the phase given by the argument waiting are reordered. Their calls
-// haven't been sent, so their order may be changed.
+// passOverLateWrites keeps a backlog of durable writes from all timing out. In a long
+// first-come-first-served queue, each write would be sent just before its deadline, and nearly all
+// would fail.
 //
-// A waiting durable write counts as late if the time until its deadline is less than 1.25 times the
-// duration of the write that has just finished. If the queue begins with late writes, the first
-// lock behind them moves to the front. Without that, each write in a long queue would be sent just
-// before its deadline, and nearly all would time out. A factor above 1.25 would put off writes that
-// could still succeed, and so make them fail.
+// It is called on a lock that is being released, and does nothing unless that lock was granted to a
+// durable write. It skips the durable writes at the front of the given queue that have too little
+// time left, and moves the next lock ahead of them. Only locks in the given phase are reordered,
+// which is safe because they have sent nothing yet.
+//
+// A write has too little time left if that time is less than 1.25 times what the finished write
+// took. A higher factor would delay writes that could still succeed, and so make them fail.
 func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
 	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return

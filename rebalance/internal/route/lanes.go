@@ -34,18 +34,17 @@ const (
 	kinds
 )
 
-// maxLanes is the number of lanes to a node for each kind of writes. The client promises to open at
-// most 100 connections to a node, and also needs some for reads and for [Client.nodeList].
+// maxLanes is how many connections the client may open to one node for each kind of write. They add
+// up to a little less than the promised limit of 100 connections per node, which leaves room for
+// reads and for [Client.nodeList].
 var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
 
 const (
-	// maxCalls is the number of calls at which a lock or a lane is full, and accepts no further
-	// calls.
+	// maxCalls limits how many calls may share one lock, or one connection (lane).
 	//
-	// A lane can still end up with almost twice as many: when it is just below the limit, it may be
-	// given a full lock. The callers of all those calls may give up waiting, and package kv closes
-	// a connection that has too many such abandoned calls. So twice maxCalls must stay below that
-	// limit of package kv.
+	// A lane can still end up with almost twice as many, if it is just below the limit when a full
+	// lock is assigned to it. All those calls may time out, and package kv closes a connection with
+	// too many abandoned requests. So package kv's limit for that must be more than twice maxCalls.
 	maxCalls = 2000
 	// baseStallTimeout is how long a busy lane may go without an answer before it counts as
 	// stalled, so that new writes avoid it.
@@ -54,14 +53,14 @@ const (
 	idleTimeout = time.Minute
 )
 
-// group identifies the calls that the same fault would hold up, such as the durable writes that
-// need the same replicas. Calls only share a lane within their group, so that the fault doesn't
-// spread to other calls.
+// group classifies calls by what they may have to wait for. For example, durable writes that need
+// the same replicas are in one group. Only calls of the same group share a connection, so a dead
+// replica doesn't hold up the calls that don't need it.
 type group struct {
 	kind Kind
-	// waitsFor has the addresses of the other nodes that a call may have to wait for: its vbucket's
-	// first two replicas, or the node that is taking the vbucket over. It is empty for plain
-	// writes.
+	// waitsFor has the addresses of the other nodes that could delay the call. Usually these are the
+	// vbucket's first two replicas. For a write that is sent to the destination of a move, it is the
+	// node that is taking the vbucket over. The array is empty for non-durable writes.
 	waitsFor [2]string
 }
 
@@ -69,22 +68,21 @@ type group struct {
 // client's mutex guards its fields.
 type lane struct {
 	*session
-	// stallTimeout is how long the lane may be busy without an answer before new plain writes use
-	// the next lane of the pool instead.
+	// stallTimeout is how long this connection may go without a reply before new non-durable writes
+	// avoid it, and use the next one in the pool.
 	//
-	// The first lane has baseStallTimeout, and each of the next five lanes has twice the timeout of
-	// the lane before it. That keeps the client from opening many lanes on a slow link, where they
-	// would all look stalled, and would only slow each other down.
+	// The timeout is baseStallTimeout for the pool's first connection, and doubles for each of the
+	// next five. On a slow link, all connections would otherwise look stalled, so the client would
+	// open many, and they would only slow each other down.
 	stallTimeout time.Duration
-	// The field group is the [group] of the calls that are using the lane. They all have the same
-	// group. The field has no meaning while the lane is idle.
+	// The field group says which [group] of calls is using this connection. Calls of different groups
+	// never use it at the same time. The value has no meaning while the connection is idle.
 	group group
-	// calls is the number of calls in all locks that use this lane. It includes calls that have
-	// returned with unanswered writes. The lane is idle if the number is 0, and busy otherwise.
+	// calls is the number of calls that are using this connection, including those that have returned
+	// with unanswered writes. The lane is idle if the number is 0, and busy otherwise.
 	//
-	// The client never disconnects a busy lane before doubtTimeout has expired. Closing the
-	// connection would release the locks of the unanswered writes, although the node may still
-	// execute those writes.
+	// The client only closes a busy connection after doubtTimeout. Closing it unlocks the keys of its
+	// unanswered writes, although the node may still execute them.
 	calls int
 	// keysInDoubt is the total number of keys of the lane's calls that are in doubt.
 	keysInDoubt int
@@ -106,12 +104,12 @@ func (l *lane) addCalls(count int) {
 	l.calls += count
 }
 
-// isSilent reports whether the lane has been busy for the given period without getting any answer
+// isSilent reports whether the connection has been in use for the given period without any reply
 // from the node.
 //
-// A lane that is still connecting or logging in doesn't count as silent, because a write would gain
-// nothing by moving to another lane, whose login would be no faster. The exception is a lane that
-// still has unanswered writes from its previous connection.
+// The result is false while it is still connecting or logging in. Moving writes to another
+// connection wouldn't help then, because that one would log in no faster. But it is true if the
+// connection has broken, and writes from before the break still count as unanswered.
 func (l *lane) isSilent(period time.Duration) bool {
 	if time.Since(l.since) < period {
 		return false
@@ -130,8 +128,8 @@ func (l *lane) isUnused() bool {
 	return checked != nil && l.isSilent(baseStallTimeout) && checked.conn.WaitingSince().IsZero()
 }
 
-// isOverdue reports whether a request on the lane has waited suspiciously long: much longer than a
-// round trip, and much longer than the usual wait for such a request.
+// isOverdue reports whether a request on this connection has waited suspiciously long for its
+// reply. That means much longer than both a round trip and the given estimate of a normal wait.
 func (l *lane) isOverdue(usual time.Duration) bool {
 	checked := l.checked.Load()
 	if checked == nil {
@@ -146,16 +144,17 @@ func (l *lane) takesMore() bool {
 	switch {
 	case l.group.kind == DurableWrite, l.calls >= maxCalls:
 		return false
-	// A lane for callbacks may get no answers simply because the callbacks are sending no requests.
-	// So its silence only counts as a stall if a call has also returned with unanswered writes.
+	// Callbacks may hold a connection without sending anything, so a lack of replies proves nothing.
+	// The connection only counts as stalled if a callback has also returned with unanswered writes.
 	case l.group.kind == Callback:
 		return l.keysInDoubt == 0 || !l.isSilent(baseStallTimeout)
 	}
 	return !l.isSilent(l.stallTimeout)
 }
 
-// load is the number by which [nodeWrites.choose] compares busy lanes; lower is better. A silent
-// lane ranks behind all others, because a callback in it may be waiting for a dead replica.
+// load ranks the busy connections for [nodeWrites.choose], which prefers the lowest value. It is
+// the number of calls on the connection. One that has stopped getting replies ranks last, because a
+// callback on it may be waiting for a dead replica.
 func (l *lane) load() int {
 	if l.isSilent(baseStallTimeout) {
 		return maxCalls + l.calls
@@ -163,12 +162,12 @@ func (l *lane) load() int {
 	return l.calls
 }
 
-// choose returns the [lane] on which a call is to be sent, or nil if the call has to wait for one.
+// choose returns the connection (the [lane]) on which to send a call, or nil if the call has to
+// wait for one.
 //
-// A single plain write takes the first lane that is idle or accepts another call (see
-// [lane.takesMore]), so that one connection is usually enough. Other calls prefer an idle lane. If
-// they can't have one, they share a lane with calls of the same [group]. Of those lanes that accept
-// another call, they take the one with the lowest [lane.load].
+// A single non-durable write takes the first lane that is idle or has room (see [lane.takesMore]),
+// so one connection is usually enough for such writes. Any other call prefers an idle lane. Failing
+// that, it takes the least loaded lane that has room, and that is serving the call's own [group].
 func (n *nodeWrites) choose(w *call) *lane {
 	pool := n.lanes[w.kind]
 	if w.kind == PlainWrite && w.isBatch {
@@ -176,8 +175,8 @@ func (n *nodeWrites) choose(w *call) *lane {
 		pool = pool[1:]
 	}
 	var idle, shortest *lane
-	// spare is the number of idle lanes, minus the number of busy lanes whose calls are in the same
-	// group as w.
+	// spare is the number of idle lanes, minus the number of lanes that w's group is already using.
+	// The group may only take another lane if this is positive: see below.
 	spare := 0
 	for _, l := range pool {
 		switch {
@@ -191,22 +190,22 @@ func (n *nodeWrites) choose(w *call) *lane {
 			}
 		}
 	}
-	// A group of calls only gets an idle lane while there are more idle lanes than the group is
-	// already using. So if a group's writes hang, for example because their replica is dead, the
-	// group takes only about half of the available lanes, and leaves the rest to other groups.
+	// A group only gets another lane while it uses fewer lanes than are idle. So a group whose writes
+	// hang, for example on a dead replica, takes only about half of the available lanes, and leaves
+	// the rest to the others.
 	if spare > 0 {
 		return idle
 	}
 	return shortest
 }
 
-// maybeLost reports whether the idle lane l should reconnect before it is used, because its
-// connection may be dead.
+// maybeLost reports whether an idle connection may be dead, and should be replaced before it is
+// used.
 //
-// The sign of that is another lane whose request has gone unanswered for suspiciously long. A
-// firewall may have silently dropped that lane's connection. It may then have dropped l's too,
-// unless l has been used since the other lane became busy. When in doubt it is better to reconnect,
-// because a needless login costs less than a write whose outcome is unknown.
+// That is suspected if another connection to the node has waited unusually long for a reply. A
+// firewall may have silently dropped both. The suspicion doesn't apply if the idle connection has
+// been used since the other one began to wait. When in doubt it is better to reconnect, because a
+// needless login costs less than a write with an unknown outcome.
 func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	if l.calls > 0 {
 		return false
@@ -217,13 +216,13 @@ func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	})
 }
 
-// usualWait estimates how long a write of the given kind may take on a healthy connection. For a
-// plain write the result is 0, because it waits neither for replicas nor for disks. A durable write
-// does wait for them, and so may a callback. For these kinds, the result is the longest time for
-// which one of their lanes has recently been busy.
+// usualWait estimates how long a write of the given kind may block inside a healthy node. The
+// result is 0 for non-durable writes, which wait for neither replicas nor disks. For durable writes
+// and callbacks, it is the longest time for which one of their connections has recently been busy
+// without a break.
 //
-// A busy period only counts as recent for a few times its own length. Otherwise one long stall
-// would raise the estimate for good, and the client would be slow to notice lost connections.
+// Such a measurement expires after four times its own length. Otherwise one long stall would raise
+// the estimate for good, and the client would be slow to notice lost connections.
 func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	if kind == PlainWrite {
 		return 0
@@ -236,8 +235,8 @@ func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	return longest
 }
 
-// closeIdle disconnects the lanes that have been idle for at least period. It spares the first keep
-// lanes of each kind.
+// closeIdle closes the connections that have been idle for at least the given period. In each pool,
+// it spares the given number of connections at the start.
 func (n *nodeWrites) closeIdle(period time.Duration, keep int) {
 	for _, pool := range n.lanes[PlainWrite:] {
 		for _, l := range pool[keep:] {

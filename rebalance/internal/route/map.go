@@ -109,12 +109,16 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	return m, nil
 }
 
-// addrs returns the nodes' addresses, and whether they are the external ones. from is the address
-// of the node that sent doc, and before is the client's current map, or nil.
+// addrs returns the addresses of the nodes in a cluster configuration, and reports whether it has
+// chosen their external addresses rather than their internal ones. It is also given the address of
+// the configuration's sender, and the client's current map, if there is one.
 //
-// The client uses the external addresses in two cases: if one of its seeds is an external address,
-// or if its first map has external addresses and none of the seeds is an internal address. Once it
-// uses them, it keeps doing so for later maps, because the seeds may leave the cluster.
+// It chooses the external addresses in these cases:
+//   - One of the seeds is an external address.
+//   - This is the client's first map, it has external addresses, and no seed is an internal
+//     address.
+//   - The current map uses external addresses. That choice is kept, because the seeds may have left
+//     the cluster since.
 func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, isExternal bool) {
 	isExternal = before != nil && before.isExternal
 	service := "kv"

@@ -106,9 +106,9 @@ func (c *Client) anyNode(m *Map) string {
 	return addrs[rand.IntN(len(addrs))]
 }
 
-// refresh asks the node at addr for its map, unless another goroutine has got a newer map than old
-// in the meantime. It reports whether the client now has a newer map. It returns no error, because
-// its callers retry their own request anyway.
+// refresh tries to replace an outdated map by asking the node at addr. It skips the request if
+// another goroutine has replaced the map meanwhile. It reports whether the client now has a newer
+// map than the given one. It returns no error, because its callers retry their own request anyway.
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	asking, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
@@ -135,12 +135,12 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	return c.hasNewer(old)
 }
 
-// adopt parses a map that the node at addr has sent. If the map belongs to the client's bucket, and
-// is newer than the client's current map, it replaces that map.
+// adopt parses a map that the node at addr has sent, and makes it the client's map if it is newer
+// than the current one.
 //
-// A map of a different bucket with the same name is not adopted. But if its sender is a node in the
-// client's current map, adopt sets c.disputed, so that [Client.resolveDispute] asks the other nodes
-// which bucket they have.
+// A map of a different bucket with the same name is never adopted here. But if it comes from a node
+// in the client's current map, the bucket may really have been replaced. adopt then sets
+// c.disputed, so that [Client.resolveDispute] checks with the other nodes.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	same, before := bytes.Equal(raw, c.raw), c.newest
@@ -221,8 +221,8 @@ func (c *Client) ask(ctx context.Context, addrs []string) []mapAnswer {
 	return c.survey(ctx, fetchTimeout, addrs, c.adoptAnswer)
 }
 
-// adoptAnswer passes the map in a node's answer to [Client.adopt], if the answer has one. It
-// ignores adopt's error, because adopt only fails for an answer whose field err is already set.
+// adoptAnswer passes the map that a node has sent, if any, to [Client.adopt]. The error can be
+// ignored: adopt only fails if the map is missing or malformed, and a.err already reports that.
 func (c *Client) adoptAnswer(a mapAnswer) { _ = c.adopt(a.raw, a.addr) }
 
 // mapAnswer is the result of asking the node at addr for its map. Either err is set, or m is the

@@ -23,16 +23,14 @@ func IsBucketRefused(err error) bool {
 // password.
 func isPermanent(err error) bool { return errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err) }
 
-// askListedNodes is called when a seed has refused access to the bucket. The user may lack the
-// permission, but the seed may also have restarted, and not admit clients yet. So askListedNodes
-// gets the list of the cluster's nodes from the seed, and asks those nodes for the map.
+// askListedNodes tries to get the map from other nodes after a seed has refused access to the
+// bucket. The user may lack the permission, but it is also possible that the seed has just
+// restarted, and isn't serving clients yet. The seed itself supplies the list of nodes to ask.
 //
-// It reports whether the seed's refusal is final, so that retrying is pointless. That is so in two
-// cases:
-//
-//   - The seed also refuses access to the list of nodes.
-//   - The list says that its nodes admit clients, and yet each of them fails with a permanent
-//     error.
+// The result is true if retrying is pointless. That is so in two cases:
+//   - The seed refuses access to the list of nodes too.
+//   - The list says that all its nodes are serving clients, and yet each of them fails with a
+//     permanent error.
 func (c *Client) askListedNodes(ctx context.Context, timeout time.Duration, seed string) (isFinal bool) {
 	list, err := c.nodeList(ctx, timeout, seed)
 	if err != nil {

@@ -14,9 +14,9 @@ import (
 // This file sends a write once key_locks.go has granted its lock. If the call returns without an
 // answer, a goroutine keeps the lock until the answer arrives or the connection ends.
 
-// doubtTimeout is how long a connection with writes in doubt may be silent before the client closes
-// it. That is long enough for any answer: by default, an engine answers even a durable write within
-// 30 s.
+// doubtTimeout is how long the client keeps waiting for replies to writes whose callers have given
+// up. If nothing arrives on the connection for this long, the client closes it. The value is long
+// enough for any reply: by default, an engine answers even a durable write within 30 s.
 const doubtTimeout = time.Minute
 
 // errBusyKey means that a call with several keys was not sent, because another call holds one of
@@ -34,7 +34,8 @@ type call struct {
 	// isBatch means that the call is part of a [Client.Batch]. Unlike a single write, such a call
 	// isn't retried if the node refuses a write.
 	isBatch bool
-	// isNested means that a callback has made the call, with the context that it was given.
+	// isNested means that the call was made from inside a [Callback]. This is only detected if the
+	// callback passes on the context that it was given.
 	isNested bool
 	// deadline is the deadline of the caller's context, or zero if it has none.
 	deadline time.Time
@@ -43,12 +44,12 @@ type call struct {
 // inCallback is the key of a value that marks the contexts that callbacks get.
 type inCallback struct{}
 
-// attempt is like [Client.Attempt], but for any kind of call. For a write, it first waits for the
-// lock on the keys, and then runs op on the lock's lane.
+// attempt is like [Client.Attempt], but also handles writes. A write first waits until it has
+// locked its keys and has been assigned a connection, and then runs op on that connection.
 //
-// A write has no fixed timeout here, because it can't be repeated, and on a slow link it may be
-// queued behind many others. It only times out when the node has answered nothing on its connection
-// for attemptTimeout.
+// attempt sets no fixed timeout for a write, because a write can't be retried, and on a slow link
+// it may be queued behind many others. It only times out once no reply at all has arrived on the
+// connection for attemptTimeout.
 func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, *kv.Client) error) error {
 	if w.kind == Read {
 		return c.Attempt(ctx, w.routed, w.addr, op)
@@ -76,9 +77,9 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
-	// The write was answered, so endCall can release the lock at once, which a nil conn tells it to
-	// do. A callback, however, may have stopped waiting for a request without reporting an error.
-	// So for a callback, endCall gets the connection, and checks it for unanswered requests.
+	// The node has replied, so the keys can be unlocked at once. Setting conn to nil tells the
+	// deferred endCall to do that. But a callback may have abandoned a request without reporting an
+	// error. So leave conn set for a callback, and endCall checks it for unanswered requests.
 	if w.kind != Callback {
 		conn = nil
 	}
@@ -97,10 +98,9 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		// Disable the timeout after which package kv closes a connection whose socket accepts no
-		// more data. Closing a lane's connection releases the locks on its keys, even if the node
-		// may still execute the writes to them. So a connection with unanswered writes may only be
-		// closed once doubtTimeout has expired.
+		// Package kv normally closes a connection whose socket has accepted no data for a while.
+		// Disable that. Closing the connection would unlock the keys of its unanswered writes, although
+		// the node may still execute them, and that must not happen before doubtTimeout.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
@@ -115,11 +115,12 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	return nil, nil, errBusyKey
 }
 
-// await waits until w's lock is granted. While it waits, w may move to another lock. So await
-// returns the current lock, even with an error, and that is the one to release.
+// await waits until a call's lock is granted. The call may be moved to another lock meanwhile, so
+// await returns its current lock, even with an error. That is the lock that the caller must
+// release.
 //
-// It also returns when a newer map arrives. An unsent call can't get NOT_MY_VBUCKET, so nothing
-// else would reveal that its vbucket has moved.
+// await fails with errNewMap if a newer map arrives. The vbucket may have moved, and a call that
+// hasn't been sent gets no NOT_MY_VBUCKET to tell it so.
 func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLock) (*keyLock, error) {
 	select {
 	case <-lock.granted:
@@ -144,12 +145,11 @@ func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLoc
 	}
 }
 
-// endCall is called when a call returns, and arranges for its lock to be released. The argument
-// conn is the call's connection if some of the call's requests may be unanswered, and nil
-// otherwise.
+// endCall releases a call's lock when the call returns. The caller passes the call's connection if
+// some requests may be unanswered, and nil otherwise.
 //
-// Normally the lock is released at once. But if conn does have unanswered requests, the node may
-// still execute them. A goroutine then keeps the lock until they are answered, or the connection
+// If the connection does have unanswered requests, the node may still execute them, so the lock
+// can't be released yet. A goroutine then releases it once they are answered, or the connection
 // ends.
 func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	c.mu.Lock()
@@ -158,8 +158,9 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 		n.release(lock)
 		return
 	}
-	// If this connection is broken or silent, the idle connections to the node may have the same
-	// fault. Close them now, or each of them would make one more write fail.
+	// If this connection is broken, or has stopped getting replies, the idle connections to the node
+	// may have the same fault. Close them now. Otherwise each of them would be used for one more
+	// write, and make it fail.
 	if conn.Err() != nil {
 		n.closeIdle(0, 0)
 	} else if lock.lane.isSilent(attemptTimeout) {
@@ -188,13 +189,12 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	})
 }
 
-// settle releases the lock of a call that had returned with unanswered writes, once the wait for
-// the answers is over.
+// settle releases the lock of a call that had returned with unanswered writes. It is called when
+// the replies have arrived, the connection has ended, or the wait has timed out.
 //
-// The argument isSilent means that the wait has ended because the connection was silent for
-// doubtTimeout. settle then closes the connection if it is still open, and reports that in the
-// result givesUp. The result writes is the number of keys that had unanswered writes on the lane
-// when settle was called.
+// The caller sets isSilent if the wait has timed out (see doubtTimeout). settle then closes the
+// connection if it is still open, and returns true if it was. For the log, it also returns how many
+// keys had unanswered writes on that connection.
 func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

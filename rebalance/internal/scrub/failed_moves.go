@@ -15,7 +15,9 @@ import (
 // a finding. Without a finding, the move would keep failing until the background pass reached that
 // vbucket, and meanwhile nothing would protect the other copies.
 
-// examineFailedMove reads the copies of a vbucket if the last rebalance couldn't read its active.
+// examineFailedMove checks whether the last rebalance failed because the backfill of one of the
+// bucket's vbuckets did. If so, it compares that vbucket's copies, so that an unreadable copy gets
+// recorded.
 func (p *process) examineFailedMove(ctx context.Context, doc store.BucketDoc) {
 	reports := p.Reports()
 	if len(reports) == 0 || reports[0].ID == p.examined {

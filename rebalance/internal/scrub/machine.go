@@ -13,17 +13,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// record decides which vbucket of a bucket is compared next. Since release 0.9, the struct is
-// written to the store in this form.
+// record is the progress of one bucket's background comparison, from which the next vbucket to
+// compare is chosen. It is kept in the store, and has had this format since release 0.9.
 //
-// If the store is restored from an older copy, the outdated record does little harm: some
-// comparisons are repeated, and the last pass looks older than it is.
+// An outdated record, from a restored store, does little harm: some comparisons are repeated, and
+// the last pass over the bucket looks older than it is.
 type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
 	Since time.Time `json:"since"`
-	// A pass compares all vbuckets of the bucket in order. Next is the vbucket that the pass
-	// compares next, and Stepped is when it got to the vbucket before that one.
+	// Next and Stepped track the regular pass, which compares all vbuckets in order. Next is the
+	// vbucket whose turn comes next. Stepped is when the previous vbucket had its turn.
 	Next    int       `json:"next"`
 	Stepped time.Time `json:"stepped"`
 	// Urgent lists the vbuckets that are compared out of turn, without waiting for the regular pass
@@ -33,22 +33,21 @@ type record struct {
 	// Skipped lists the vbuckets that could not be compared. Problem is the most recent reason.
 	Skipped []uint16 `json:"skipped,omitempty"`
 	Problem string   `json:"problem,omitempty"`
-	// Ended is when the regular pass last reached the bucket's final vbucket. The pass only counts
-	// as complete once the vbuckets in Skipped have been compared too. Completed is then set to the
-	// time in Ended.
+	// Ended is when the regular pass last reached the bucket's final vbucket. Completed is the same
+	// time for the last pass that has left nothing out. It is set to Ended once all vbuckets in
+	// Skipped have been compared.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
 	// Differences duplicates the differences that package findings stores for the bucket. It is
 	// only there for managers of release 0.9, which read them from this record.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
-	// Limits and Servers are the bucket's maximum TTLs and its servers, as [record.observe] last
-	// saw them. Away lists the nodes that have stopped being servers of the bucket, and may return
-	// with their old copies.
-	//
-	// Epoch is the last seen value of the bucket's epoch. A new epoch shows that copies may have
-	// been moved or rebuilt. The field is only updated while the bucket has findings, that is,
-	// copies that are known to differ or to be unreadable.
+	// These fields remember what [record.observe] has last seen, so that it can notice changes:
+	//   - Limits has the bucket's maximum TTLs.
+	//   - Servers lists the bucket's servers.
+	//   - Away lists its former servers, which may return with their old copies.
+	//   - Epoch is the bucket's epoch. A new value shows that copies may have been moved or rebuilt.
+	//     It is only updated while some copies are known to differ or to be unreadable.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
@@ -72,9 +71,9 @@ type restPeriod struct {
 	interval time.Duration
 }
 
-// isOver reports whether the pause is over, so that the next comparison may begin. The argument
-// interval is the currently configured time for one pass over a bucket. If that has been shortened
-// since the pause was calculated, the pause ends at once.
+// isOver reports whether the pause has ended, so that the next comparison may begin. It is given
+// the currently configured time for one pass over a bucket. If that setting has been lowered since
+// the pause began, the pause ends at once.
 func (r restPeriod) isOver(now time.Time, interval time.Duration) bool {
 	return interval < r.interval || !now.Before(r.until)
 }
@@ -86,9 +85,11 @@ func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {
 	return state == cluster.NodeUp && (problem == "" || problem == cluster.NodeDiskFailing)
 }
 
-// observe updates the record from the current facts about the bucket. If something has happened
-// that may have changed how a vbucket's copies compare, it adds that vbucket to r.Urgent, so that
-// it is compared out of turn.
+// observe looks for changes to the bucket that make it worth comparing some vbuckets early, and
+// adds those vbuckets to r.Urgent. The changes are:
+//   - A maximum TTL was raised.
+//   - A node has returned, possibly with its old copies.
+//   - Copies that were found to differ may have been moved or rebuilt.
 func (r *record) observe(f facts) {
 	if r.UUID != f.doc.UUID || r.Since.IsZero() {
 		*r = record{UUID: f.doc.UUID, Since: f.now, Stepped: f.now, Limits: f.limits}
@@ -114,8 +115,8 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			// A vbucket with an unreadable copy isn't made urgent, and waits for the regular pass.
-			// Reading that copy again and again could make its disk seem to keep failing.
+			// Don't compare a vbucket early if it has an unreadable copy. Each attempt to read that copy
+			// fails, and frequent failures could make the node's disk look broken.
 			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
 				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 			}
@@ -133,12 +134,12 @@ func without(vbs []uint16, vb uint16) []uint16 {
 	return slices.DeleteFunc(vbs, func(other uint16) bool { return other == vb })
 }
 
-// take returns the vbucket to compare now, if one is due. It comes either from r.Urgent, or from
-// the regular pass, which compares all vbuckets in order. The argument gap is the time between two
-// vbuckets of that pass.
+// take returns the next vbucket to compare, if one is due. There are two sources: the list
+// r.Urgent, and the regular pass, which visits all vbuckets in order, with the given time between
+// them. If both have a vbucket that is due, they take turns, so that neither starves.
 //
-// If both have a vbucket that is due, they take turns, so that neither can hold up the other. Each
-// time the pass advances, one vbucket from r.Skipped is made urgent, so that it is retried.
+// At each step of the regular pass, take also schedules a retry of one vbucket that couldn't be
+// compared earlier, by adding it to r.Urgent.
 func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now
 	waited := now.Sub(r.Stepped)
@@ -162,7 +163,9 @@ func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	return vb, true
 }
 
-// isSkipped reports whether d is about a replica whose documents were not compared.
+// isSkipped reports whether an entry in a comparison's result means that a replica's documents
+// could not be compared. An empty slot in the chain doesn't count, since it has no replica to
+// compare.
 func isSkipped(d cluster.ReplicaDifference) bool {
 	isEmptySlot := d.Kind == cluster.DiffersMissing && d.Replica == ""
 	return d.Documents == 0 && !isEmptySlot

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// recheck reads the copies of one vbucket with a finding, if one is due. It reports whether it has
-// read any.
+// recheck compares one vbucket again whose copies were found to differ or to be unreadable, if such
+// a check is due. It reports whether it has compared one.
 func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead bool, err error) {
 	chains := map[vbucket]vbmap.Chain{}
 	for _, doc := range docs {
@@ -26,9 +26,9 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	now := time.Now()
 	p.rechecks.observe(now, chains)
 	for _, at := range p.rechecks.due(now) {
-		// Only the nodes in this vbucket's chain have to be healthy. Don't wait for the bucket's
-		// other nodes: a finding can block a rebalance, so the cluster may be unable to heal until
-		// this check has cleared the finding.
+		// Only require the nodes in this vbucket's chain to be healthy, and not all of the bucket's
+		// nodes. A recorded difference can block the very rebalance that would heal the cluster, until
+		// this check shows that the difference is gone.
 		mustWait := func() bool { return p.obstacleOn(at.bucket, chains[at].Members()) != "" }
 		if !mustWait() {
 			return p.recheckOne(ctx, at, chains[at], mustWait), err

@@ -9,26 +9,25 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides when a vbucket with a finding is compared again. A finding is the record that
-// the vbucket's copies differ, or that one of them is unreadable. Its cause may go away: a file may
-// become readable again, or clients may replace the documents that differ. Findings block handovers
-// and rebalances, so they are checked again even if the regular background comparison is turned
+// This file schedules repeat comparisons of vbuckets that have a finding: a record that their
+// copies differ, or that one copy is unreadable. The problem may go away by itself, if a file
+// becomes readable again, or clients overwrite the documents that differ. A finding blocks
+// handovers and rebalances, so these checks run even if the regular background comparison is turned
 // off.
 //
-// A vbucket may need another comparison even after its finding has ended. A finding can end merely
-// because the copies that it describes are gone. It says little about the copies that were built in
-// the meantime, and those may still differ. So a copy that has joined the chain while the finding
-// was open is always compared: see findings.Finding.Recheck.
+// A finding is also cleared if the copies that it describes are deleted. But copies that were built
+// in the meantime may still differ. So if a copy has joined the chain while the finding existed,
+// the vbucket is compared once more: see findings.Finding.Recheck.
 
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
-	// If a vbucket's finding is still open after a check, no vbucket is checked for a while. That
-	// pause is pauseFactor times as long as the check took, but at most maxPause.
+	// If a repeat comparison shows that a vbucket's copies still differ, all repeat comparisons
+	// pause. The pause is pauseFactor times as long as the comparison took, but at most maxPause.
 	//
-	// If the vbucket has an unreadable copy, the pause is always maxPause. That copy's engine
-	// counts the failed reads. Frequent failures would make its disk look broken, which could get
-	// the node failed over.
+	// If a copy is still unreadable, the pause is always maxPause. Its engine counts the failed
+	// reads, and frequent failures would make the disk look broken, which could get the node failed
+	// over.
 	pauseFactor = 4
 	maxPause    = 30 * time.Second
 )
@@ -39,8 +38,9 @@ type vbucket struct {
 	vb     uint16
 }
 
-// rechecks decides which finding is checked again next. It isn't stored, so a new manager checks
-// them all. The zero value has no findings.
+// rechecks schedules the repeat comparisons of vbuckets whose copies were found to differ or to be
+// unreadable. The schedule isn't stored, so a new manager compares them all again. The zero value
+// is an empty schedule.
 type rechecks struct {
 	open        map[vbucket]recheck
 	pausedUntil time.Time
@@ -52,9 +52,9 @@ type recheck struct {
 	due   time.Time
 }
 
-// observe updates the list of vbuckets to check. The argument chains has every vbucket that has a
-// finding, or still needs a comparison after one. If a vbucket's chain has changed, its delay
-// starts again at firstDelay, because the chain may have a copy that hasn't been read.
+// observe updates the schedule. It is given all vbuckets that need a repeat comparison, with their
+// current chains, and drops all others. If a vbucket's chain has changed, it may have a copy that
+// has never been compared, so its delay is reset to firstDelay.
 func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 	open := map[vbucket]recheck{}
 	for at, chain := range chains {
@@ -66,9 +66,9 @@ func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 	r.open = open
 }
 
-// due returns the vbuckets that may be checked now. The vbuckets that were checked least often come
-// first. A check is most likely to clear their findings, whereas a finding that has survived many
-// checks probably has a lasting cause.
+// due returns the vbuckets whose repeat comparison is due. Those that have been compared least
+// often come first, because their problem is the most likely to have gone away. A problem that has
+// outlasted many comparisons probably has a lasting cause.
 func (r *rechecks) due(now time.Time) []vbucket {
 	if now.Before(r.pausedUntil) {
 		return nil

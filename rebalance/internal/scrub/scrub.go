@@ -170,9 +170,11 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// round does the scrubber's periodic work. It compares at most one vbucket of each bucket, to
-// continue the background pass over that bucket. It then compares at most one vbucket again whose
-// copies were found to differ or to be unreadable. It returns the time until the next round.
+// round does the scrubber's periodic work, and returns the time until the next round. It has two
+// steps:
+//  1. It continues the regular pass over each bucket, by at most one vbucket.
+//  2. It repeats the comparison of at most one vbucket whose copies were found to differ or to be
+//     unreadable.
 func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() {
 		p.rechecks = rechecks{}
@@ -190,7 +192,8 @@ func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	return pause, errors.Join(err, failed)
 }
 
-// advanceAll compares at most one vbucket of each bucket, and returns the time until its next call.
+// advanceAll continues the regular pass over each bucket, by comparing at most one of its vbuckets.
+// It returns how long to wait before calling it again.
 func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause time.Duration, err error) {
 	interval := p.Interval()
 	if interval == 0 {
@@ -219,9 +222,11 @@ func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause
 	return min(shortest/2, maxPollInterval), err
 }
 
-// advance updates a bucket's stored [record], and compares one of its vbuckets if one is due. The
-// argument gap is the time between two vbuckets of the regular pass. The argument isRested means
-// that the pause after the previous comparison is over. Until then, no vbucket is due.
+// advance continues the background comparison of one bucket. It compares the next vbucket if one is
+// due, and stores the progress in the bucket's [record].
+//
+// The regular pass compares one vbucket per gap. If isRested is false, the scrubber is still
+// pausing after its previous comparison, so advance only updates the record.
 func (p *process) advance(ctx context.Context, bucket string, gap time.Duration, isRested bool) (compared bool, err error) {
 	f := facts{now: time.Now().UTC(), members: settings.NamesOf(p.Members.All()), idle: p.State() == cluster.Idle}
 	if f.doc, err = p.Buckets.Look(ctx, bucket); err != nil {

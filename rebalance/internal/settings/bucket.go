@@ -26,7 +26,8 @@ func (s Setting) fieldIn(carrier any) reflect.Value {
 	return all.FieldByName(strings.TrimSuffix(s.field, "Bytes")) // files and flags have sizes with units
 }
 
-// lookup returns the setting's value in a carrier, and whether it is given.
+// lookup returns the setting's value in a struct of bucket settings, and reports whether the
+// setting is set there.
 func (s Setting) lookup(carrier any) (value string, given bool) {
 	field := s.fieldIn(carrier)
 	if !field.IsValid() || (field.IsZero() && (s.initial != "0" || field.Kind() == reflect.Pointer)) {
@@ -70,7 +71,8 @@ func (s Setting) Set(carrier any, value string) {
 	}
 }
 
-// Merge returns base, overridden with every setting that is set in the carrier from.
+// Merge returns a copy of the first struct of bucket settings, with every setting replaced that is
+// set in the second. The two structs may have different types.
 func Merge[Carrier any](base Carrier, from any) Carrier {
 	for _, s := range table {
 		if _, given := s.lookup(from); given {
@@ -123,8 +125,8 @@ func WithDefaults(b cluster.BucketConfig) cluster.BucketConfig {
 	return b
 }
 
-// WithoutDefaults clears every setting that has its default value. Releases before 0.8 don't keep
-// these settings, so the result shows what would be lost under such a release.
+// WithoutDefaults clears every setting that has its default value. What remains is what would be
+// lost under a release before 0.8, because those releases don't store these settings.
 func WithoutDefaults(b cluster.BucketSettings) cluster.BucketSettings {
 	for _, s := range table {
 		if s.IsDefault(b) {

@@ -82,9 +82,9 @@ func EngineParameters(b cluster.BucketConfig) string {
 // if the user has set a tombstone age.
 var CacheAges = [...]time.Duration{24 * time.Hour, 4000 * time.Second, 500 * time.Second, 50 * time.Second, 10 * time.Second, time.Second}
 
-// ExtendedQuota returns a memory quota that is a quarter higher. The manager briefly sets it on a
-// node where replicas have filled a cache (an ephemeral bucket that evicts documents), so that
-// replication into the node has paused.
+// ExtendedQuota returns a memory quota plus a quarter. It is for ephemeral buckets that evict
+// documents. If replicas fill such a bucket on some node, replication into that node pauses. The
+// manager then briefly raises the node's quota to this value.
 func ExtendedQuota(quota uint64) uint64 { return quota + quota/4 }
 
 // cacheAge returns an engine's tombstone age, or -1 if it has none or the bucket isn't a cache.
@@ -145,8 +145,8 @@ func (t tally) String() string {
 	return strings.Join(parts, ", but ")
 }
 
-// consensus returns the value on which all engines in t agree, or "" if they disagree or the value
-// is invalid.
+// consensus returns the value that all engines report for the setting, or "" if they disagree or
+// the value is invalid. If no engine reports a value, it returns the default.
 func (s Setting) consensus(t tally) string {
 	if len(t) == 0 {
 		return s.initial
@@ -168,12 +168,12 @@ func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 }
 
 // TakeOver returns the complete settings for a bucket that is new to the manager, but that some
-// engines may already have. The argument asked has the settings that the user has given, and
-// reports has those of such engines.
-//
-// A setting that the user hasn't given gets the value on which the engines agree. A setting that
-// the user has given overrides the engines' value. But if that setting is immutable, and no engine
-// has the given value, TakeOver returns an error.
+// engines may already have. It combines the settings that the user has asked for with those that
+// the engines report:
+//   - If the user hasn't given a setting, it gets the engines' value. It is an error if they
+//     disagree.
+//   - If the user has given a setting, that value wins. But it is an error if the setting is
+//     immutable, and no engine uses that value.
 func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig, error) {
 	b := Learn(asked, reports)
 	for _, s := range tracked(b.Kind) {
@@ -188,10 +188,9 @@ func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig
 	return b, CheckChoice(cluster.BucketConfig{}, asked, reports)
 }
 
-// CheckChoice checks an edit that chooses the value of an immutable setting for which the store has
-// no value yet. Running engines can't change such a setting, so CheckChoice returns an error unless
-// at least one engine already uses the chosen value. The arguments before and after are the
-// bucket's settings without and with the edit.
+// CheckChoice validates an edit that sets an immutable setting for the first time. It is given the
+// bucket's settings before and after the edit. A running engine can't change such a setting, so the
+// edit is refused unless at least one engine already uses the new value.
 func CheckChoice(before, after cluster.BucketConfig, reports Reports) error {
 	for _, s := range tracked(after.Kind) {
 		if !s.Changes && s.In(before) != s.In(after) && !s.isMetByAny(after, reports) {
@@ -205,14 +204,14 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(reports)), func(stats Stats) bool { return s.isMetBy(b, stats) })
 }
 
-// Adopt replaces the settings in b, which come from an outdated store, with those that the engines
-// report. If the engines disagree on a setting, one of them has missed an edit, and there is no way
-// to tell which. The setting is then left for the operator to choose.
+// Adopt replaces a bucket's settings, which come from an outdated store, with those that the
+// engines report. If the engines disagree on a setting, one of them has missed an edit, and there
+// is no telling which. The operator then has to choose the value.
 //
-// The tombstone age of an ephemeral bucket is a special case. The manager may shorten that age by
-// itself (see [CacheAges]), so the engines' value doesn't show what the user has chosen. The user's
-// choice is therefore published with the bucket's map, and the caller passes it in the argument
-// chosenAge. It is empty if a release before 0.9 has published the map.
+// The engines can't be relied on for the tombstone age of an ephemeral bucket, because the manager
+// sometimes shortens that age by itself (see [CacheAges]). So the user's choice is published with
+// the bucket's map, and the caller passes it as chosenAge. chosenAge is empty if the map is from a
+// release before 0.9.
 func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) cluster.BucketConfig {
 	if b.Kind == cluster.Ephemeral {
 		b.TombstoneAge = cmp.Or(chosenAge, b.TombstoneAge, "default")
@@ -226,7 +225,9 @@ func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) 
 	return b
 }
 
-// Corrections lists the settings to send to an engine: those that differ, and those just edited.
+// Corrections returns the settings that have to be sent to a running engine, because it reports
+// different values than the bucket should have. Settings that can't change are left out. A setting
+// that the user has just edited is sent unless the engine reports exactly the new value.
 func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
 	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
 		key, value := s.Parameter(b)
@@ -236,8 +237,9 @@ func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSetti
 
 const byHand = "those engines by hand, one at a time: a rolling restart would wait for a healthy cluster"
 
-// Differences describes what is wrong with the settings on a bucket's servers. failures holds, by
-// node, the error of the last attempt to learn or correct the settings.
+// Differences compares the settings that a bucket's servers report with the stored ones, and
+// returns a health problem for whatever is wrong. To explain a problem, it quotes the node's entry
+// in failures: the error of the last attempt to read or correct that node's settings.
 func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []cluster.HealthProblem) {
 	answered := slices.Sorted(maps.Keys(reports))
 	because := func(nodes []string) string {
@@ -277,10 +279,10 @@ func Problemf(nodes []string, format string, args ...any) cluster.HealthProblem 
 	return cluster.HealthProblem{Kind: cluster.ProblemSettings, Nodes: nodes, Text: fmt.Sprintf(format, args...)}
 }
 
-// describeUnlearned returns a warning about a setting for which the store has no value yet. A
-// restarted engine gets the default for such a setting, so there is only a warning if some engine
-// now runs with another value. The argument silent lists the servers that haven't reported their
-// settings.
+// describeUnlearned warns about a setting that has no stored value yet, while some engine runs with
+// a value other than the default. That engine would get the default at its next restart. If there
+// is no such engine, the result is nil. The warning also names the given servers, which haven't
+// reported their settings.
 func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)

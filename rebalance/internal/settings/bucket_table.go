@@ -2,11 +2,13 @@ package settings
 
 import "github.com/shearpin/shearpin/rebalance/cluster"
 
-// This file declares the settings of a bucket. Validation, creation, edits, adoption, backups and
-// the comparisons with engines and with the configuration file all follow from the table.
+// This file has the table of all bucket settings. The table drives all code that handles them:
+// validating, creating and editing buckets, adopting existing buckets, making backups, and
+// comparing the settings with the engines and the configuration file.
 //
-// To add a setting, add a row, a field of cluster.BucketSettings, a key for the file and a flag.
-// The command's TestNoTypeDropsABucketSetting names whatever is missing.
+// To add a setting, add a row to the table, a field to cluster.BucketSettings, a key to the
+// configuration file, and a flag. TestNoTypeDropsABucketSetting, a test of the command, tells you
+// if you have missed any of these.
 
 // Setting is one setting of a bucket. Its values are handled as text, in which "" means not given.
 type Setting struct {
@@ -15,9 +17,8 @@ type Setting struct {
 	Name string
 	// Changes means that the setting can change after the bucket has been created.
 	Changes bool
-	// Tracked means that the manager watches the engines' value of the setting. If the store has no
-	// value, the manager takes it from the engines: see [Learn]. From then on, it checks that the
-	// engines' values match the stored one.
+	// Tracked means that the manager checks that the engines run with the setting's stored value. If
+	// no value is stored yet, it first takes one from the engines: see [Learn].
 	Tracked bool
 
 	// field is the setting's field in every struct that carries it.
@@ -30,8 +31,8 @@ type Setting struct {
 	// The field implied means that the engines' default for the setting is the same as ours, so the
 	// default value is not sent to them.
 	implied bool
-	// ephemeral overrides the fields initial, values and key for ephemeral buckets. It is nil if
-	// none of them differ.
+	// ephemeral is a variant of the setting for ephemeral buckets, which may have its own default,
+	// allowed values and engine parameter. It is nil if the setting is the same for all buckets.
 	ephemeral *Setting
 }
 

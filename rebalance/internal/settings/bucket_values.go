@@ -30,8 +30,8 @@ func (anyText) check(value string) (string, *WrongKey) { return value, nil }
 func (anyText) toEngine(value string) string           { return value }
 func (anyText) fromEngine(value string) string         { return value }
 
-// count allows the integers from least to most, inclusive. For a bucket that already exists, the
-// upper bound is the field tolerated instead of most.
+// count describes a setting whose value is an integer. The least and most fields are its inclusive
+// bounds. An existing bucket may exceed the upper bound, up to the value of the tolerated field.
 type count struct{ least, most, tolerated int }
 
 func (c count) check(value string) (string, *WrongKey) {
@@ -61,7 +61,8 @@ type choice []string
 // fold makes spellings such as full_eviction, fullEviction and FULL_EVICTION equal.
 func fold(word string) string { return strings.ToLower(strings.ReplaceAll(word, "_", "")) }
 
-// synonyms maps the words of Couchbase's API, tools and SDKs to ours. Both are folded.
+// synonyms translates the names that Couchbase's API, tools and SDKs use for setting values into
+// ours. Keys and values are in lower case, without underscores: see [fold].
 var synonyms = map[string]string{
 	"couchbase": "persistent", "membase": "persistent", "noeviction": "failnewdata", "nrueviction": "autodelete",
 	"sequence": "seqno", "timestamp": "lww",
@@ -102,13 +103,15 @@ func (c choice) fromEngine(value string) string {
 	return value
 }
 
-// lifetime allows either a duration or one of the keywords in the field words. The field least is
-// the shortest allowed duration, in seconds. Engines take the value in seconds.
+// lifetime describes a setting whose value is either a duration or a keyword, such as "none". The
+// struct has the shortest allowed duration, in seconds, and the allowed keywords. Engines take the
+// value in seconds.
 type lifetime struct {
 	least int64
 	words choice
-	// bare allows a number of seconds without a unit, as Couchbase does for a TTL. A bare tombstone
-	// age would be ambiguous: Couchbase counts it in days, and its engines in seconds.
+	// bare means that a number without a unit is accepted, and counts seconds, as in Couchbase's
+	// TTLs. It is false for the tombstone age, where such a number would be ambiguous: Couchbase
+	// counts that age in days, but its engines count it in seconds.
 	bare bool
 }
 

@@ -55,8 +55,9 @@ func InvalidNode(name, why string) error {
 // Encrypted reports whether connections to nodes are encrypted.
 func Encrypted(c *cluster.Config) bool { return c.TLS != nil || c.TLSSource != nil }
 
-// MinFrozen returns the minimum for Limits.Frozen, which gives a healthy node time to answer. It is
-// higher with agents, because their reports on a node may be two seconds old.
+// MinFrozen returns the lowest allowed value of Limits.Frozen, the time for which a node may be
+// silent before it counts as down. A healthy node must be able to answer in that time. The minimum
+// is higher if the nodes have agents, because an agent's report on its node may be two seconds old.
 func MinFrozen(agents bool) time.Duration {
 	if agents {
 		return 3 * time.Second
@@ -315,7 +316,8 @@ func checkAdvertised(addr string) error {
 	return nil
 }
 
-// ErrNoCertificate means that clients could not be served over TLS.
+// ErrNoCertificate means that the manager can't serve its clients over TLS, because it has no
+// certificate to present to them.
 var ErrNoCertificate = errors.New("there is no TLS certificate to present to clients")
 
 // ManagementTLS returns the TLS configuration for serving clients, or nil for plain TCP. Its
@@ -356,7 +358,8 @@ func Encryption(c *cluster.Config) func() (*tls.Config, error) {
 	return func() (*tls.Config, error) { return always, nil }
 }
 
-// HasClientCertificate reports whether the manager may authenticate to nodes with a certificate.
+// HasClientCertificate reports whether the manager might have a TLS client certificate for its
+// connections to nodes. If the TLS configuration can't be loaded, it assumes so.
 func HasClientCertificate(c *cluster.Config) bool {
 	config, err := Encryption(c)()
 	return err != nil || (config != nil && (len(config.Certificates) > 0 || config.GetClientCertificate != nil))
@@ -389,13 +392,13 @@ type Live struct {
 	// Throttle is the throttle from the configuration; a command may have overridden it since.
 	Throttle  cluster.Throttle
 	DiskSpace map[string]int64
-	// AutoFailover is as configured, with defaults; a command may have set other settings since.
+	// AutoFailover has the settings from the configuration, with defaults filled in. The settings in
+	// effect may differ, because an operator can change them at run time.
 	AutoFailover cluster.AutoFailoverSettings
 }
 
-// Commanded tells whether the throttle in use comes from a command or from the configuration. It
-// returns its argument if that differs from the configured throttle, because a command must then
-// have set it. Otherwise it returns nil.
+// Commanded takes the throttle in effect, and returns it if an operator has set it at run time. It
+// returns nil if the throttle is equal to the one in the configuration.
 func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 	if *throttle == l.Throttle {
 		return nil

@@ -7,7 +7,7 @@ import "regexp"
 // files that the deleted bucket has left behind.
 var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
-// GivenDirectory takes a bucket's actual directory, and returns the directory that was asked for
-// when the bucket was created. It removes the suffix that the manager adds when a bucket's name is
-// used again.
+// GivenDirectory returns the directory that was requested when a bucket was created, given the one
+// that the bucket really uses. They differ if the bucket reuses the name of a deleted bucket,
+// because the manager then puts it in a subdirectory.
 func GivenDirectory(actual string) string { return afterDeletion.ReplaceAllString(actual, "") }

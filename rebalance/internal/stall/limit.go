@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 )
 
-// Limit is the timeout of work that blocks its caller.
+// Limit is a timeout for a blocking call, which is normally restarted whenever the call makes
+// progress: see [Limit.Run].
 type Limit struct {
 	// After is how long the work may go without progress.
 	After time.Duration
@@ -21,9 +22,11 @@ type Limit struct {
 // reading is due, none is taken.
 const Interval = 5 * time.Second
 
-// Run calls work, and cancels it if it exceeds the limit. The error then matches
-// [context.DeadlineExceeded], unless work returns a more specific one. read takes a progress
-// reading, and is called from another goroutine.
+// Run calls the work function, and cancels its context if it exceeds the limit. The error then
+// matches [context.DeadlineExceeded], unless the function returns a more specific one.
+//
+// To detect progress, Run calls the read function periodically, from another goroutine. Any change
+// in its result counts as progress.
 func (l Limit) Run(ctx context.Context, read func(context.Context) (string, error), work func(context.Context) error) error {
 	var reader task.Group
 	defer reader.Wait()
@@ -49,7 +52,8 @@ func (l Limit) Run(ctx context.Context, read func(context.Context) (string, erro
 	return err
 }
 
-// follow takes readings until ctx ends.
+// follow measures progress periodically until ctx ends, and calls the second function whenever the
+// measurement has changed.
 func (l Limit) follow(ctx context.Context, read func(context.Context) (string, error), advanced func()) {
 	var watch Watch[string]
 	for {

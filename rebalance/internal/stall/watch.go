@@ -9,8 +9,9 @@ package stall
 
 import "time"
 
-// Watch follows the readings of one piece of work. It has no clock. The zero value has
-// seen nothing yet.
+// Watch detects whether a piece of work makes progress, by comparing successive measurements of it,
+// such as seqnos. It reads no clock, so the caller supplies the time. The zero value is ready to
+// use.
 type Watch[T comparable] struct {
 	last T
 	read bool

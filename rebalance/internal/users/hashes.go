@@ -41,13 +41,14 @@ const iterations = 15_000
 
 const plainAlgorithm = "pbkdf2-hmac-sha512"
 
-// Seeded returns an entry without passwords, whose salts are derived from the secret seed, so that
-// the same passwords always give the same entry. Each kind of hash needs its own salt, or the hash
-// for PLAIN would be enough to log in with SCRAM.
+// Seeded returns a password file entry that has its salts, but no password yet. The salts are
+// derived from a secret seed, so the same seed and passwords always give the same entry. Each kind
+// of hash gets its own salt. Otherwise knowing the hash for PLAIN would be enough to log in with
+// SCRAM.
 //
-// SCRAM reveals the salt and the iteration count to anybody who sends a user name. For an unknown
-// user, the engine invents a salt of the same length as the digest. Real salts must have that
-// length too, or they would reveal which users exist.
+// Each SCRAM salt is as long as its digest. SCRAM reveals the salt and the iteration count to
+// anybody who sends a user name, and for an unknown user the engine invents a salt of that length.
+// Any other length would reveal which users exist.
 func Seeded(seed string) (h Hashes) {
 	salt := func(kind string, size int) []byte {
 		mac := hmac.New(sha512.New, []byte(seed))

@@ -33,14 +33,14 @@ var roles = map[string]grant{
 		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
 		"SystemXattrRead", "SystemXattrWrite", "MetaWrite", "SimpleStats",
 	}},
-	// The engine only lets a user select a bucket if the user has some privilege for it. So this
-	// role gets a privilege that allows nothing by itself.
+	// This role needs no privilege from the engine. But a user can only select a bucket with at least
+	// one privilege for it, so the role gets one that allows nothing by itself.
 	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}},
 }
 
-// Canonical returns roles as they are stored: sorted, without duplicates, and spelled NAME:BUCKET.
-// Couchbase's spelling is NAME[BUCKET], where :* may follow for all scopes, and for all
-// collections.
+// Canonical returns roles in the form in which they are stored: sorted, without duplicates, and
+// spelled NAME:BUCKET. It also accepts Couchbase's spellings NAME[BUCKET], NAME[BUCKET:*] and
+// NAME[BUCKET:*:*], in which the stars stand for all scopes and all collections.
 func Canonical(given []cluster.Role) (all []cluster.Role) {
 	for _, role := range given {
 		if found := couchbaseRole.FindStringSubmatch(string(role)); found != nil {

@@ -121,9 +121,9 @@ func (s *Service) Restore(ctx context.Context, saved cluster.SavedUsers) error {
 	return s.change(ctx, func(l List) (List, error) { return l.merge(accounts) })
 }
 
-// checkNew returns an error if a user with this name can't be added. Agents install the users on
-// the engines, so every active node must have an agent. And the name must not be one with which the
-// manager or an agent logs in.
+// checkNew returns an error if a user with this name can't be added, for one of two reasons:
+//   - An active node has no agent. It is the agents that install users on the engines.
+//   - The manager or an agent logs in under that name.
 func (s *Service) checkNew(name string) error {
 	for _, node := range s.Members.Active() {
 		if node.Agent == "" {
@@ -149,9 +149,12 @@ func (s *Service) Remove(ctx context.Context, name string) error {
 	return s.change(ctx, func(l List) (List, error) { return l.remove(name) })
 }
 
-// change stores a change to the list of users, and tries once to deliver the list to the nodes. It
-// delivers the list even if it finds that the change has already been made. The call that made the
-// change may still be running, and this caller may rely on the nodes having the change.
+// change applies an edit to the stored list of users, and tries once to deliver the list to the
+// nodes.
+//
+// It delivers the list even if the edit fails because a concurrent call has already made the same
+// change, such as adding the same user. That call may not have delivered the list yet, and this
+// caller may rely on the nodes having it.
 func (s *Service) change(ctx context.Context, edit func(List) (List, error)) error {
 	err := s.save(ctx, edit)
 	isMade := err == nil || errors.Is(err, cluster.ErrUserExists) || errors.Is(err, cluster.ErrUnknownUser)
@@ -189,9 +192,9 @@ func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
 }
 
-// Behind returns the nodes that may have an outdated list of users, each with the reason. It
-// ignores a change to the list while the first attempt to deliver it is still running. A
-// failed-over node is only included while it serves a bucket.
+// Behind returns the nodes that may have an outdated list of users, each with the reason. A new
+// change to the list only counts once the first attempt to deliver it has ended. Failed-over nodes
+// are left out, unless they still serve a bucket.
 func (s *Service) Behind() map[string]string {
 	s.mu.Lock()
 	awaited := s.awaited
@@ -223,10 +226,11 @@ func (s *Service) Behind() map[string]string {
 	return behind
 }
 
-// behindLostList computes the result of [Service.Behind] if the store has no list of users. If some
-// engine has users all the same, they come from an earlier store, whose list has been lost. The
-// manager then can't give those users to nodes that have joined since, so applications can't log in
-// there. behindLostList returns the active nodes that have no users.
+// behindLostList implements [Service.Behind] for the case that the store has no list of users.
+//
+// If some engines have users all the same, the list was lost with an earlier store. The manager
+// can't give those users to nodes that have joined since, so applications can't log in there.
+// behindLostList then returns the active nodes that have no users.
 func (s *Service) behindLostList() (behind map[string]string) {
 	if !slices.ContainsFunc(s.Members.All(), func(n cluster.Node) bool { return s.Health.Node(n.Name).Machine.HasUsers }) {
 		return nil
@@ -242,15 +246,17 @@ func (s *Service) behindLostList() (behind map[string]string) {
 	return behind
 }
 
-// isUnmanaged reports whether err means that users can't be delivered to an engine until its agent
-// is replaced or reconfigured.
+// isUnmanaged reports whether err means that the manager has no way to set a node's users. The node
+// has no agent, or its agent is too old, or isn't configured to manage users. Retrying won't help
+// until that changes.
 func isUnmanaged(err error) bool {
 	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrOldAgent) || errors.Is(err, remote.ErrNoAgent)
 }
 
-// BeforeClients delivers the list to node. It must succeed before the node admits clients, so that
-// the node rejects users who were removed while it was down. It always sends the list, because the
-// engine may have come back with older files.
+// BeforeClients sends the list of users to a node that is about to serve clients. Client traffic
+// must not be enabled until it has succeeded, or users who were removed while the node was down
+// could still log in. It sends the list even if the node has had it before, because the engine may
+// have come back with older files.
 func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) {
 		return fmt.Errorf("updating its users: %w", err)
@@ -258,9 +264,9 @@ func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	return nil
 }
 
-// deliverAll sends the list of users to each connected agent that isn't known to have the latest
-// revision. That includes an agent that has restarted since it got the list, because its engine may
-// have been replaced meanwhile.
+// deliverAll sends the list of users to each connected agent that may not have the latest revision.
+// An agent that has restarted since it got the list gets it again, because its engine may have been
+// replaced meanwhile.
 func (s *Service) deliverAll(ctx context.Context) {
 	var due []string
 	nodes := map[string]delivery{}

@@ -15,17 +15,19 @@ import (
 // This file reads a copy that may be a replica, in a way that can't harm its engine even if the
 // reader freezes.
 //
-// An ordinary stream isn't safe for that. It has a cursor in the engine's checkpoints, which the
-// engine may or may not be allowed to drop. If the engine may not drop the cursor, the checkpoints
-// fill up behind a slow reader, and the engine refuses all writes. If it may drop the cursor, a
-// replica can crash. The replica announces its file and its memory as one snapshot, and fails an
-// assertion when it has to begin a second backfill inside that snapshot. So this file uses
-// disk-only streams, which have no cursor.
+// An ordinary DCP stream isn't safe, because it holds a cursor in the engine's checkpoints:
+//   - If cursor dropping is disabled, the checkpoints pile up behind a slow reader, until the
+//     engine refuses all writes.
+//   - If it is enabled, a replica can crash. It sends its data from disk and from memory as one
+//     snapshot. A dropped cursor makes it start a second backfill inside that snapshot, which fails
+//     an assertion.
 //
-// A disk-only stream has two drawbacks, which is why the reader first waits for the copy's disk.
-// The stream only has the changes that are persisted. And a replica extends the stream to the end
-// of its open snapshot, and sends nothing until all of that snapshot is persisted. The tests for
-// all this are in test/engine/disk_only_test.go.
+// So this file uses disk-only streams, which have no cursor. They have two drawbacks. They only
+// carry persisted changes. And a replica that is in the middle of a snapshot sends nothing until it
+// has persisted all of that snapshot. The reader therefore waits for the copy's disk before it
+// requests the stream.
+//
+// The tests for all this are in test/engine/disk_only_test.go.
 
 const (
 	queryTimeout = 30 * time.Second
@@ -56,15 +58,14 @@ type Part struct {
 	CannotFlush bool
 }
 
-// Copy is like [Reader.Stream], but is safe for a replica as well as an active, and streams the
-// changes that part describes.
+// Copy streams a range of a copy's changes. Unlike [Reader.Stream], it is safe to use on a replica.
 //
-// Unless it fails, the stream has each changed key in the version that was current at part.To, or
-// in a later one. There are two exceptions: purged tombstones are missing, and so are the
-// unreadable documents that some engines skip (see [SkipsUnreadable]).
+// Unless the stream fails, it has every key that changed in the range, in its version at part.To or
+// in a later one. Only purged tombstones are missing, and the unreadable documents that some
+// engines skip (see [SkipsUnreadable]).
 //
-// Copy uses the connection in the argument engine to wait for the copy's disk. ctx only applies to
-// that wait, and not to the stream.
+// Before it streams, Copy waits for the changes to be persisted, and uses the given [Engine] for
+// that. ctx only applies to that wait, and not to the stream.
 func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[mcbp.Frame, error] {
 	request := mcbp.StreamRequest{
 		VBucket: part.VB, Flags: mcbp.StreamFlagIgnorePurged,
@@ -89,9 +90,11 @@ func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[m
 	}
 }
 
-// awaitPersistence waits until a copy has persisted all that it has now. If the copy is in the
-// middle of a snapshot, it also waits for the rest of that snapshot. But if the copy receives no
-// changes, that rest will never arrive. The result isCutOff is then true.
+// awaitPersistence waits until a copy has persisted all the changes that it has now. If the copy is
+// in the middle of a snapshot, it normally waits for the whole snapshot too.
+//
+// But the snapshot will never be complete if the copy has stopped replicating (see [Part].IsIdle).
+// awaitPersistence then only waits for the part that has arrived, and returns true.
 func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff bool, err error) {
 	query := func() (kv.SeqnoInfo, error) {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -135,9 +138,10 @@ func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff b
 	return isCutOff, nil
 }
 
-// readDisk reads a disk-only stream. The engine ignores the end seqno in the request, so readDisk
-// checks that the stream's snapshot marker reaches that seqno. It can't check the seqno of the last
-// change instead, because even a complete stream may lack the change that has the end seqno.
+// readDisk reads a disk-only stream, and checks that it reaches the requested end seqno. The check
+// is needed because the engine ignores that seqno for such a stream. It looks at the snapshot
+// marker rather than at the last change, because even a complete stream may have no change with
+// exactly that seqno.
 func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	request.Flags |= mcbp.StreamFlagDiskOnly
 	end := request.Start
@@ -183,7 +187,8 @@ func (r *Reader) readUnflushed(request mcbp.StreamRequest, yield func(mcbp.Frame
 	r.readCutOff(request, yield)
 }
 
-// seqnoOf returns the seqno that a frame takes its stream to, or 0.
+// seqnoOf returns the seqno of a DCP message that advances its stream, such as a mutation. It
+// returns 0 for any other message.
 func seqnoOf(f mcbp.Frame) uint64 {
 	switch f.Opcode() {
 	case mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration, mcbp.OpDCPSystemEvent, mcbp.OpDCPSeqnoAdvanced:

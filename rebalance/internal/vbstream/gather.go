@@ -20,7 +20,8 @@ const (
 	gatherTime = 5 * time.Millisecond
 )
 
-// gathering controls when a connection counts as readable.
+// gathering saves wake-ups during a long stream. It has the kernel collect a batch of data in the
+// socket before it wakes the reader.
 type gathering struct {
 	conn net.Conn
 	// reads counts how often data has been read from the socket since the current stream was

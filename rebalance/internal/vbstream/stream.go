@@ -73,11 +73,12 @@ func NewReader(conn net.Conn) *Reader {
 	return r
 }
 
-// input reads from the connection. It extends the deadline while a frame that exceeds the buffer
-// keeps arriving.
+// input is an io.Reader for the DCP connection. While a frame that is larger than the buffer keeps
+// arriving, it extends the deadline for that frame.
 //
-// It also wakes a silent producer. If a busy 8.0 engine uses up a connection's time slice before it
-// has sent anything, it sends nothing more, not even NOOPs, until a request arrives.
+// It also sends a harmless request whenever the producer has been silent for a while. That works
+// around a flaw in engine 8.0: if a busy engine uses up a connection's time slice before it has
+// sent anything, it sends nothing more, not even NOOPs, until a request arrives.
 type input struct{ *Reader }
 
 func (in input) Read(p []byte) (int, error) {
@@ -160,8 +161,9 @@ func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 	}
 }
 
-// Idle reports whether the last stream was refused or read to its end. If not, its frames could be
-// mistaken for those of the next one.
+// Idle reports whether the reader can be used for another stream. That is so if the last stream was
+// refused, or was read to its end. Otherwise that stream's remaining frames could be mistaken for
+// those of the next.
 func (r *Reader) Idle() bool { return !r.busy }
 
 func (r *Reader) write(frames []byte) error {

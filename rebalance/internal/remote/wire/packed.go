@@ -106,8 +106,8 @@ func Pack(answer any) any {
 	return p
 }
 
-// intern returns the number by which rows refer to value in list. It appends value if key is not in
-// numbers yet.
+// intern adds a value to a table that rows refer to, unless it is there already, and returns the
+// value's index plus 1. The map remembers that result for each value, under the given key.
 func intern[T any](list *[]T, numbers map[string]uint64, key string, value T) uint64 {
 	if numbers[key] == 0 {
 		*list = append(*list, value)

@@ -9,7 +9,8 @@ import (
 
 // Records asks for a [Record] of each bucket.
 type Records struct {
-	// Brief leaves out the flight recorders. Older agents send them anyway.
+	// Brief asks the agent to omit each replication's log of recent events (its flight recorder).
+	// Older agents ignore this field.
 	Brief bool `json:"brief,omitempty"`
 }
 

@@ -71,7 +71,8 @@ func (e *UnknownRequest) Error() string { return fmt.Sprintf("the agent is too o
 
 func (e *Gap) Error() string { return fmt.Sprintf("events before number %d were lost", e.First) }
 
-// Refusals returns the codecs of these errors.
+// Refusals returns the codecs for the errors with which an agent refuses a request, so that the
+// manager can restore those errors with their types.
 func Refusals() []errdata.Codec {
 	return []errdata.Codec{
 		errdata.Plain[*WrongCluster]("wrong_cluster"),

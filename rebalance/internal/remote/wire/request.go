@@ -20,15 +20,17 @@ type Request struct {
 	// separate copies of a store can have the same term.
 	Term    Term   `json:"term,omitzero"`
 	Manager string `json:"manager,omitempty"`
-	// Session is from [Welcome]. Instance is the agent process that the request was first sent to.
+	// Session is the session's ID, which the agent has sent in its [Welcome]. Instance identifies the
+	// agent process that the request was first sent to, so that a restarted agent can refuse it.
 	Session  string `json:"session,omitempty"`
 	Instance string `json:"instance,omitempty"`
 	// ID stays the same if a request is repeated because it may not have arrived.
 	ID string `json:"id,omitempty"`
-	// BeginMS is the number of milliseconds after its arrival within which the request must start;
-	// 0 means no limit.
+	// BeginMS limits how long the request may wait in the agent before it starts, in milliseconds.
+	// After that, the agent refuses it with [TooLate]. 0 means no limit.
 	BeginMS int64 `json:"begin_ms,omitempty"`
-	// Known is the [Answer.Digest] of the last answer to the same request.
+	// Known works like an HTTP ETag. It is the [Answer.Digest] of the value that the manager got when
+	// it last sent this request. If the value is still the same, the agent omits it.
 	Known string `json:"known,omitempty"`
 	// Packed allows the agent to answer a command in the form of [Pack].
 	Packed bool `json:"packed,omitempty"`
@@ -38,9 +40,9 @@ type Request struct {
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
-	// Next is a follow-up command that the agent starts if this request succeeds, as if it had been
-	// sent with [NextID]. If the follow-up finishes quickly, its answer is appended to the answer
-	// to this request.
+	// Next is a follow-up command, which is sent in advance to save a round trip. The agent starts it
+	// if this request succeeds, under the ID that [NextID] derives from this request's ID. If it
+	// finishes quickly, both answers are returned together.
 	Next *Next `json:"next,omitempty"`
 	// Attachment follows the JSON and an [AttachmentMark]. See [Detachable].
 	Attachment []byte `json:"-"`
@@ -79,13 +81,14 @@ func NextID(id string) string { return id + "+" }
 type Answer struct {
 	Value json.RawMessage `json:"value,omitempty"`
 	Error *errdata.Data   `json:"error,omitempty"`
-	// Digest is the hash of a large value, or of packed copies. Unchanged means that the digest
-	// matches [Request].Known, so the value is left out of the answer. That saves much traffic: the
-	// states of 65 536 vbuckets take 13 MB, and are requested every few seconds.
+	// Digest is a hash of the value. It is set for large values, and for lists of copies in the form
+	// of [Pack]. If it equals [Request].Known, the manager already has the value, so the agent omits
+	// it and sets Unchanged. That saves much traffic: the states of 65 536 vbuckets take 13 MB, and
+	// are requested every few seconds.
 	Digest    string `json:"digest,omitempty"`
 	Unchanged bool   `json:"unchanged,omitempty"`
-	// Event is the number of the last [Event] that preceded the answer. The manager must deliver
-	// that event before the answer.
+	// Event is the number of the last [Event] that the agent had emitted when it answered. To keep
+	// the order, the manager must pass on all events up to that one before it passes on the answer.
 	Event uint64 `json:"event,omitempty"`
 	// Carried is the move traffic, as in [Report]. Managers rate-limit this traffic, so they need
 	// the figure more often than once per heartbeat.
@@ -114,8 +117,9 @@ const (
 	HelloRequest  = "hello"  // Hello, Welcome
 	BeatRequest   = "beat"   // Beat, Report
 	EventsRequest = "events" // Events; the answer is a stream of lines, each an Event
-	// The request is an Events value followed by one Order per line. The response is the event
-	// stream, with additional lines that each hold an order's ID and its answer.
+	// ExchangeRequest carries requests and events on one long-lived HTTP stream. The manager sends an
+	// Events value, and then one Order per line. The agent responds with its events, mixed with lines
+	// that each hold an Order's ID and its answer.
 	ExchangeRequest  = "exchange"
 	DirectoryRequest = "directory" // Directory
 	StartRequest     = "start"     // Start, Started
@@ -140,9 +144,9 @@ const AttachmentsFeature = "attachments"
 // MaxValueFeature means that an agent obeys [Request].MaxValue.
 const MaxValueFeature = "max_value"
 
-// EphemeralFeature means that an agent supports ephemeral buckets. It reports their copies as fully
-// persisted, although they have no disk. An older agent would mistake them for copies whose disk
-// has stalled.
+// EphemeralFeature means that an agent supports ephemeral buckets. Such a bucket has no disk, so
+// its persisted seqnos never advance, which an older agent would take for a stalled disk. An agent
+// with this feature reports the bucket's copies as fully persisted instead.
 const EphemeralFeature = "ephemeral"
 
 // Features are the requests and capabilities that were added after the first release with agents.
@@ -199,10 +203,12 @@ type Hello struct {
 	Protocols []int    `json:"protocols"`
 	Features  []string `json:"features,omitempty"`
 	LeaseMS   int64    `json:"lease_ms"`
-	// Former lists the UUIDs of the clusters that the node belonged to before the sender's cluster
-	// took it over. Normally an agent refuses a manager of another cluster. But if the agent's
-	// cluster is in this list, the agent joins the sender's cluster, even if the sender's [Term] is
-	// lower than that of the agent's previous leader.
+	// Former lets a cluster take a node over from another cluster. It lists the UUIDs of the clusters
+	// that the node used to belong to.
+	//
+	// Normally an agent refuses the manager of any cluster but its own. But if its own cluster is in
+	// this list, the agent switches to the sender's cluster, even if the sender's [Term] is lower
+	// than that of its previous manager.
 	Former []string `json:"former,omitempty"`
 }
 
@@ -226,16 +232,17 @@ type Welcome struct {
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }
 
-// InstanceID returns the ID under which an agent process registers itself in its program's
-// Proto.Actor system.
+// InstanceID returns the ID under which an agent registers itself in its Proto.Actor system.
 //
-// A manager and an agent can run in one program, and share that system. The manager looks up this
-// ID to detect that. The agent has then put its events on the system's EventStream itself, so the
-// manager must not put them there again.
+// A manager looks this ID up to find out whether the agent runs in the same program, and shares its
+// actor system. Such an agent has already published its events on the system's EventStream, so the
+// manager must not publish them again.
 func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
 
-// Beat is the heartbeat that renews a session. The session expires LeaseMS after the last heartbeat
-// has arrived, or at UntilMS on the agent's clock if that is earlier and not 0. UntilMS keeps a
+// Beat is the manager's heartbeat, which keeps its session with an agent alive for another LeaseMS
+// milliseconds after it arrives.
+//
+// If UntilMS isn't 0, the session ends no later than that time on the agent's clock. This keeps a
 // delayed heartbeat from extending a session that the manager already considers expired.
 type Beat struct {
 	LeaseMS int64 `json:"lease_ms"`
@@ -299,26 +306,30 @@ type Ended struct {
 	Confirmed workercmd.Confirmed `json:"confirmed,omitempty"`
 }
 
-// Count sets the vbuckets whose traffic counts as move traffic.
+// Count tells an agent which vbuckets are being moved to its node. The agent counts their
+// replication traffic, so that the manager can limit the bandwidth of a rebalance.
 type Count struct {
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 }
 
-// NodeChange notifies an agent that another node has become unresponsive, with the reason in
-// Silent, or is reachable again.
+// NodeChange tells an agent that another node has become unresponsive, or is reachable again.
+// Silent says why the node is unresponsive, and is nil if it is reachable.
 type NodeChange struct {
 	Node   string        `json:"node"`
 	Silent *errdata.Data `json:"silent,omitempty"`
 }
 
-// Expect sets the nodes that a bucket should be replicated from, for the metrics.
+// Expect tells an agent which nodes its own node should be replicating a bucket from. The agent
+// only uses this for its metrics, which report a missing replication as down.
 type Expect struct {
 	Producers []string `json:"producers,omitempty"`
 }
 
-// Demote sets copies to the dead state after other nodes have taken over their vbuckets. The agent
-// first ends all streams of the bucket into the node's engine. If the engine does not answer, the
-// agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
+// Demote tells an agent to set its node's copies of some vbuckets to dead, because other nodes have
+// taken them over. The agent first ends all of the bucket's streams into its node.
+//
+// If the engine doesn't respond, the agent keeps trying in the background. It stops when it gets a
+// newer Demote, or when another operation prepares the bucket for a new epoch.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
 	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s. Older
@@ -326,8 +337,8 @@ type Demote struct {
 	Wait time.Duration `json:"wait,omitempty"`
 }
 
-// Demoted is the answer to [Demote]. It lists the copies that were active, or sets Trying if the
-// engine has not answered in time.
+// Demoted is the answer to [Demote]. Active lists the vbuckets whose copies were active until then.
+// Trying means that the engine hasn't responded in time, and that the agent is still trying.
 type Demoted struct {
 	Active []uint16 `json:"active,omitempty"`
 	Trying bool     `json:"trying,omitempty"`

@@ -45,7 +45,8 @@ func EncodeTree(root supervisor.Node, errs *errdata.Codecs) (all []Branch) {
 	return all
 }
 
-// DecodeTree is the reverse of [EncodeTree], without PIDs. Branches without a parent are dropped.
+// DecodeTree rebuilds a supervision tree from the list that [EncodeTree] has made. The processes in
+// the result have no PIDs. An entry whose parent is missing from the list is dropped.
 func DecodeTree(all []Branch, errs *errdata.Codecs) (root supervisor.Node) {
 	var above []*supervisor.Node
 	for _, b := range all {

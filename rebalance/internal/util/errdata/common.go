@@ -72,7 +72,8 @@ func Common() []Codec {
 	}
 }
 
-// applyCodec converts an error with one cause per vbucket.
+// applyCodec returns the codec for [dcp.ApplyError], which wraps one error for each vbucket that
+// has failed.
 func applyCodec() Codec {
 	return Codec{
 		Code: "apply",

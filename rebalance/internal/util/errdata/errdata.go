@@ -43,8 +43,9 @@ type Codecs struct {
 // input is bad.
 var ErrMalformed = errors.New("malformed error data")
 
-// maxText is the length to which [Data].Text is cut if the error has a code. A reader that knows
-// the code rebuilds the error from its fields, so only other readers need the text.
+// maxText limits the length of [Data].Text for an error that has a code. The text matters little
+// then: a decoder that knows the code rebuilds the error from its fields, and only other decoders
+// fall back on the text.
 const maxText = 1 << 10
 
 // Encode converts err to plain data. It returns nil if err is nil.
@@ -77,8 +78,8 @@ func (c *Codecs) Encode(err error) *Data {
 	return data
 }
 
-// Decode restores an error. Without a codec for its type, the result comes from Unknown, with the
-// same text and causes.
+// Decode restores an error from plain data. If no codec can decode it, Decode calls c.Unknown to
+// build a generic error with the same text and causes.
 func (c *Codecs) Decode(data *Data) error {
 	if data == nil {
 		return nil
@@ -156,7 +157,8 @@ func layer[E error](code string, leastCauses int, fields []string) Codec {
 	}
 	form := reflect.StructOf(kept)
 	cause := slices.IndexFunc(reflect.VisibleFields(kind), func(f reflect.StructField) bool { return f.Type == reflect.TypeFor[error]() })
-	// stored returns the value to encode: a pointer to the struct of fields, or to the only field.
+	// stored takes the struct of fields to keep, and returns a pointer to what goes into the JSON.
+	// That is the whole struct, or just its field if it has only one.
 	stored := func(all reflect.Value) any {
 		if len(fields) == 1 {
 			return all.Field(0).Addr().Interface()

@@ -24,7 +24,8 @@ func rootDevice() uint64 {
 	return root.Device
 }
 
-// container returns the zero value if the engine has recorded nothing, as before 1.2.
+// container returns what the engine's launcher has recorded about its container. The result is the
+// zero value if there is no such record, as with releases before 1.2.
 func (m *Meter) container() (c Container) {
 	if json.Unmarshal([]byte(m.readText(ContainerFile)), &c) != nil {
 		return Container{}
@@ -32,12 +33,13 @@ func (m *Meter) container() (c Container) {
 	return c
 }
 
-// containerLimit returns the memory limit of the engine's container, or the zero value.
+// containerLimit returns the memory limit of the engine's container, or the zero value if none is
+// known.
 //
-// An engine that was started by a release before 1.2 has recorded its cgroup, but not its
-// container. Those releases assumed that the agent and the engine share a container. This function
-// assumes the same until the engine restarts, unless the agent is process 1, which shows that the
-// agent has a container to itself.
+// If a release before 1.2 has started the engine, only its cgroup is on record, and not its
+// container. Until the engine restarts, containerLimit then assumes what those releases did: that
+// the engine shares the agent's container. It doesn't if the agent has PID 1, because the agent
+// then has a container to itself.
 func (m *Meter) containerLimit() Space {
 	if !m.has(ContainerFile) && m.has(CgroupFile) && os.Getpid() != 1 {
 		return containerMemory(m.root)
@@ -48,8 +50,9 @@ func (m *Meter) containerLimit() Space {
 // isOther reports whether c is known to have another root file system than this process.
 func (c Container) isOther() bool { return c.Root != 0 && c.Root != rootDevice() }
 
-// InOtherContainer reports whether the engine, when it was last started, had a different root file
-// system than this process. If so, this process can't see the engine's executable.
+// InOtherContainer reports whether the engine was last started in a different container than this
+// process, judging by their root file systems. If so, this process can't see the engine's
+// executable.
 func (m *Meter) InOtherContainer() (other bool) {
 	m.measure(func() { other = m.container().isOther() })
 	return other

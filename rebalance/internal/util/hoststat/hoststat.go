@@ -78,8 +78,9 @@ type Report struct {
 	// that is unknown, as with agents older than 0.8.
 	HasUsers   bool `json:"has_users,omitempty"`
 	LacksUsers bool `json:"lacks_users,omitempty"`
-	// Lookups describes any problem with the agent's DNS lookups. Unwritable is the reason why the
-	// agent can't record its manager's term. The agent fills in both fields.
+	// Lookups and Unwritable report problems of the agent itself, which fills them in. Lookups
+	// describes any problem with its DNS lookups. Unwritable says why it can't write the current
+	// leader's term to disk.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
 }

@@ -9,11 +9,12 @@ import (
 	"strings"
 )
 
-// hierarchy holds the file and key names that one cgroup version uses for one kind of memory limit.
+// hierarchy says where to find one kind of cgroup memory limit, and the current usage. The names of
+// the directories, files and keys differ between cgroups v1 and v2.
 type hierarchy struct {
 	// controller is as in /proc/self/cgroup.
 	controller, mount, limit, usage string
-	// cache are the keys in memory.stat that count the page cache.
+	// cache lists the entries of memory.stat that add up to the size of the page cache.
 	cache [2]string
 }
 
@@ -33,14 +34,13 @@ var hierarchies = []hierarchy{
 // if there is no limit.
 const unlimited = 1 << 60
 
-// memory returns the total and the free memory that another process can use on a Linux machine.
-// That is the machine's memory, capped by the limits of the process's cgroup and of that cgroup's
-// ancestors. The argument cgroups is the content of the process's /proc/self/cgroup. The page cache
-// counts as free. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are
-// skipped.
+// memory returns the total and the free memory that another process can use on Linux, given the
+// content of that process's /proc/self/cgroup. The result is the machine's memory, capped by the
+// limits of the process's cgroup and its ancestors. The page cache counts as free. Unreadable files
+// are skipped, such as /proc/meminfo under ProcSubset=pid.
 //
-// The limit of the root cgroup is ignored. The root only has a limit if the caller runs in a
-// container. It is then the limit of the caller's container, but the other process may run in a
+// A limit on the root cgroup is ignored. The root only appears to have one if the caller runs in a
+// container. That limit belongs to the caller's container, and the other process may run in a
 // different one.
 func memory(root fs.FS, cgroups string) (space Space) {
 	machine := numbers(root, "proc/meminfo")
@@ -86,7 +86,8 @@ func (h hierarchy) measure(root fs.FS, group string) Space {
 	return Space{Size: limit, Free: limit - min(limit, used)}
 }
 
-// group returns the absolute path of a process's cgroup in the hierarchy.
+// group takes the content of a process's /proc/self/cgroup, and returns the path of that process's
+// cgroup in this hierarchy. It returns "/" if none is listed.
 func (h hierarchy) group(cgroups string) string {
 	for line := range strings.Lines(cgroups) {
 		if fields := strings.SplitN(strings.TrimSpace(line), ":", 3); len(fields) == 3 &&

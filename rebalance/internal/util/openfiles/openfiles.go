@@ -1,4 +1,4 @@
-// Package openfiles reads a process's limit on open files. The package's systemd units raise that
+// Package openfiles reads a process's limit on open files. Shearpin's systemd units raise that
 // limit, but container runtimes and other service managers may leave it at 1,024.
 package openfiles
 

@@ -47,10 +47,12 @@ func (r *Route) ForGRPC() func(context.Context, string) (net.Conn, error) {
 	}
 }
 
-// Explain returns err, and if err is a timeout, adds what has happened to the attempt to connect
-// through the proxy. That failure would otherwise stay hidden. If a firewall silently drops the
-// direct connection, the dial function keeps waiting for it, and the call times out before the dial
-// function returns any error.
+// Explain adds the state of the attempt to connect through the proxy to a timeout error. It returns
+// any other error unchanged.
+//
+// A failure of the proxy would otherwise stay hidden. If a firewall silently drops the direct
+// connection, the dial function keeps waiting for it. The gRPC call then times out before the dial
+// function has reported anything.
 func (r *Route) Explain(err error) error {
 	if detour := r.detour.Load(); detour != nil && errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w; %s", err, *detour)

@@ -214,8 +214,9 @@ func (h host) lookupError() error {
 	return fmt.Errorf("%w for %s yet", ErrUnresolved, h.name)
 }
 
-// Check describes the first problem with the latest lookups for addrs, or returns "". It also
-// starts any lookups that are due, without waiting for them.
+// Check reports whether the DNS lookups for the given addresses are failing or slow. It returns a
+// description of the first such problem, or "". It also starts new lookups in the background for
+// the names that are due for one.
 func (d *Dialer) Check(ctx context.Context, addrs ...string) (problem string) {
 	for _, addr := range addrs {
 		name := d.nameIn(addr)

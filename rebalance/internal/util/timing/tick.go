@@ -2,13 +2,14 @@ package timing
 
 import "time"
 
-// NextTick returns the first time after now that is a multiple of interval plus offset. A tick that
-// is less than 1 % of interval away is skipped, because a timer may fire slightly early by the wall
-// clock.
+// NextTick returns the time of the next poll on a fixed schedule, whose ticks fall on the multiples
+// of interval, shifted by offset. It skips a tick that is less than 1 % of the interval away,
+// because the timer for that very tick may have fired slightly early by the wall clock.
 //
-// Ticks are aligned because waking a process and warming an engine's caches each cost more than
-// most polls do. Polls that are due at the same moment, for all buckets and from all nodes, share
-// these costs. If the machines' clocks differ, this saving is lost, but nothing else goes wrong.
+// The fixed schedule makes the polls for all buckets and from all nodes coincide. They then share
+// the cost of waking a process and warming an engine's caches, each of which is higher than the
+// cost of most polls. If the machines' clocks differ, this saving is lost, but nothing else goes
+// wrong.
 func NextTick(now time.Time, interval, offset time.Duration) time.Time {
 	next := now.Add(interval/100 - offset).Truncate(interval).Add(interval + offset)
 	return now.Add(next.Sub(now)) // keeps the monotonic reading
