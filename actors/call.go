@@ -45,7 +45,7 @@ func (k *call) settle(v any, err error) bool {
 	return true
 }
 
-// handleDown fails the call because the callee has died.
+// handleDown fails the call with the exit reason of the callee, which has died without replying.
 func (k *call) handleDown(_ *PID, reason error) {
 	if reason == Normal {
 		reason = &UnansweredError{k.callee}
@@ -55,9 +55,9 @@ func (k *call) handleDown(_ *PID, reason error) {
 	}
 }
 
-// answer settles k on behalf of the callee, holding the callee's lock. It does nothing if the
-// callee is dead, even if k has not been notified yet, because others may have seen the death
-// already.
+// answer completes the call with the callee's reply. A dead process must not reply, because others
+// may already have seen it die. So answer checks under the callee's lock that it is still alive,
+// and otherwise drops the reply.
 func (k *call) answer(v any, err error) {
 	p := k.callee
 	p.mu.Lock()
@@ -129,14 +129,18 @@ func stop(ctx context.Context, from, to *PID, reason error) error {
 		reason = Normal
 	}
 	_, err := newCall(from, to, nil).exchange(ctx, ours, &stopOrder{reason})
-	// A failure may wrap an orderly reason, for example if Terminate has panicked with it.
+	// The stop succeeded if the process exited with the requested reason. errors.Is alone can't tell:
+	// if we asked for Shutdown and Terminate panicked with Shutdown, it matches, yet the process has
+	// crashed.
 	if actual := to.Reason(); err != NoProcess && errors.Is(actual, reason) && (IsNormal(actual) || !IsNormal(reason)) {
 		return nil
 	}
 	return err
 }
 
-// exchange sends m, which is k or a message that refers to k, and waits for the outcome.
+// exchange sends a message to the callee and waits for the call's outcome. For an ordinary call,
+// the message is the call itself. Internal requests, such as Stop and Inspect, send their own
+// message types.
 func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 	from, to := k.from, k.callee
 	if from != nil && from == to {
@@ -236,8 +240,8 @@ func (c *Context) ReplyLast(from From, v any) {
 	w.replies = append(w.replies, finalReply{from, v})
 }
 
-// replyLast sends the answers queued by ReplyLast. If the process has been killed, the callers get
-// its exit reason instead.
+// replyLast sends the replies that [Context.ReplyLast] has queued. It sends nothing if the process
+// has been killed; those calls fail with the exit reason.
 func (p *PID) replyLast() {
 	if p.context.later == nil || !p.Alive() {
 		return
@@ -247,14 +251,15 @@ func (p *PID) replyLast() {
 	}
 }
 
-// request is a call that its owner does not wait for: the outcome arrives as a message,
-// or in a Pending.
+// request is an asynchronous call. The caller, which owns the request, gets the outcome later,
+// either as a [Response] message or through a [Pending].
 type request struct {
 	call
 	atOwner node[resource]
 	pending *Pending // if nil, tag and timer are used
-	// respond delivers the outcome of a request that came from Proto.Actor, and is called with
-	// locks held. It is a pointer so that [Pending] stays comparable.
+	// respond is set if the request came from a Proto.Actor actor, and sends that actor the outcome.
+	// It is called with locks held. It is a pointer because [Pending] contains a request, and a plain
+	// func field would make Pending incomparable.
 	respond *func(value any, err error)
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set
@@ -290,7 +295,8 @@ func (r *request) expire() {
 	}
 }
 
-// release removes r from its owner once r has an outcome.
+// release cleans up after a request has completed: it removes the request from the calling
+// process's list of resources, and stops its timer.
 func (r *request) release() {
 	p := r.from
 	if p == nil {
@@ -421,7 +427,8 @@ func (k *Pending) abandon() {
 	k.giveUp(&WaitError{"call", k.PID(), k.request.from.reason})
 }
 
-// handleOutcome is called when there is an outcome, possibly with the called process locked.
+// handleOutcome wakes those who are waiting for the request, which has just completed. The callee's
+// lock may be held.
 func (k *Pending) handleOutcome() {
 	close(k.done)
 	if c := k.collection.Load(); c != nil {
@@ -553,8 +560,9 @@ func (c *Collection) take() (o Outcome, ok, left bool) {
 	return Outcome{Label: k.label, Request: k, Value: k.request.value, Err: k.request.err}, true, left
 }
 
-// handleOutcome is called when k has its outcome, possibly twice, and possibly with the called
-// process locked.
+// handleOutcome makes a completed request available to Wait and Check. It may be called twice for a
+// request that completes while it is being added; the second call does nothing. The callee's lock
+// may be held.
 func (c *Collection) handleOutcome(k *Pending) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -148,8 +148,9 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 // [Context.SendAfter]. The zero value means no timer.
 type Timer struct{ t *timer }
 
-// timer is a message that is scheduled for later delivery. Whether it is handled depends on this
-// object alone, so no generation counter is needed.
+// timer is a message that is scheduled for later delivery. The timer itself goes into the mailbox
+// when it fires, so it can still be stopped there: the process checks the timer's flag before it
+// handles the message.
 type timer struct {
 	p       *PID
 	msg     any
@@ -186,7 +187,8 @@ func (t Timer) Stop() bool {
 	return true
 }
 
-// claim decides whether the message is handled or stopped: only the first caller gets true.
+// claim resolves the race between handling the timer's message and stopping the timer. Both sides
+// call it first, and only the one that gets true goes ahead.
 func (t *timer) claim() bool { return t.over.CompareAndSwap(false, true) }
 
 func (t *timer) fire() {
@@ -277,12 +279,15 @@ type idleState struct {
 	timer Timer // runs while the process is idle
 }
 
-// SetIdleTimeout sends msg to HandleInfo if this process handles nothing else for d, counted from
-// when it becomes idle, like OTP's {timeout, Time, Message}. Every callback cancels the timeout,
-// even if msg is already in the mailbox, so a handler that still wants the timeout must set it
-// again. With d <= 0, msg is handled before the mailbox, as with Continue, unless a message given
-// to Continue comes first and cancels the timeout. A second call replaces the first. [GetStatus],
-// [Inspect] and [Replace] do not cancel the timeout.
+// SetIdleTimeout sends msg to HandleInfo once this process has been idle for d, like OTP's
+// {timeout, Time, Message}. A second call replaces the first.
+//
+// Any callback that runs first cancels the timeout, even if msg is already in the mailbox. A
+// callback that still wants the timeout must set it again. [GetStatus], [Inspect] and [Replace] do
+// not cancel it.
+//
+// If d <= 0, msg is handled ahead of the messages in the mailbox. Messages passed to
+// [Context.Continue] come earlier still, and so cancel the timeout.
 func (c *Context) SetIdleTimeout(d time.Duration, msg any) {
 	w := c.forLater()
 	w.idle.cancel()

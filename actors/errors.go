@@ -74,10 +74,11 @@ func (e *WaitError) Error() string {
 
 func (e *WaitError) Unwrap() error { return e.Err }
 
-// UnansweredError is the outcome of a call whose callee ended with Normal before answering.
-// errors.Is(err, Normal) is true, but a process that returns this error has still failed: it was
-// the callee that exited normally, not the caller. OTP's reason would be {normal, {gen_server,
-// call, …}}.
+// UnansweredError is the error of a call whose callee exited with [Normal] before it replied. It
+// corresponds to OTP's {normal, {gen_server, call, …}}.
+//
+// errors.Is(err, Normal) is true. Even so, a caller that returns this error from a callback counts
+// as crashed, because only the callee's exit was normal.
 type UnansweredError struct{ PID *PID }
 
 func (e *UnansweredError) Error() string {
@@ -155,7 +156,8 @@ func (r *ShutdownReason) Unwrap() error { return r.Detail }
 // in an orderly way because of such an error, return ShutdownWith(err).
 func IsNormal(reason error) bool { return reason == nil || isOrderly(reason) }
 
-// isOrderly is errors.Is for Normal and Shutdown, except that it doesn't look inside failures.
+// isOrderly reports whether err is or wraps Normal or Shutdown. Unlike errors.Is, it doesn't unwrap
+// a panic or the error of a failed call or start, since those are crashes whatever they contain.
 func isOrderly(err error) bool {
 	if err == Normal || err == Shutdown {
 		return true
@@ -174,15 +176,16 @@ func isOrderly(err error) bool {
 	return false
 }
 
-// peerError wraps another process's orderly exit reason when that reason is returned as the error
-// of a call or a start.
+// peerError wraps Normal or Shutdown when a call or a start fails with such a reason. It marks the
+// reason as another process's, so that [IsNormal] is false for it.
 type peerError struct{ reason error }
 
 func (e peerError) Error() string { return e.reason.Error() }
 func (e peerError) Unwrap() error { return e.reason }
 
-// asFailure wraps err, if necessary, before it is passed to another process, so that the receiving
-// process counts as crashed if it returns the error.
+// asFailure prepares an error for being passed to another process. If the error is Normal or
+// Shutdown, or wraps one of them, it is wrapped in a [peerError]. Otherwise a process that returns
+// the error from a callback would seem to have exited cleanly.
 func asFailure(err error) error {
 	if isOrderly(err) {
 		return peerError{err}
@@ -231,20 +234,20 @@ func panicReason(recovered any) error {
 	return NewPanicError(recovered)
 }
 
-// report logs a crash in one line:
+// report logs a crash in one line, with these attributes:
 //
 //	process   the process
 //	kind      its kind, if it has one
 //	err       the exit reason
 //	type      the type of the message being handled, if any
-//	caller    the caller, if that was a call
-//	message   the message, and
-//	state     the state, but only what they choose to show: see [StatusFormatter]
-//	stack     where it panicked
+//	caller    the caller, if the message was a call
+//	message   the message, as far as it may be shown: see [StatusFormatter]
+//	state     the process's state, with the same restriction
+//	stack     where the process panicked
 //	lingering true if it was already dead when it panicked
 //
-// If a process crashes during its start or after its death, only panics are logged: the starter
-// gets the error of a failed start.
+// Panics are always logged. Other errors are not logged if the process is already dead, or if it is
+// still starting, in which case the starter gets the error.
 func (p *PID) report(reason error, inHand *item) {
 	if IsNormal(reason) {
 		return
@@ -297,8 +300,8 @@ func (p *PID) report(reason error, inHand *item) {
 	p.sys.log.LogAttrs(context.Background(), level, "process_crashed", attrs...)
 }
 
-// lastMessage returns the message being handled, as the callback got it, and the call
-// if it was one.
+// lastMessage returns the message that the process was handling, in the form in which it was passed
+// to the callback. If the message was a call, lastMessage also returns that call.
 func (p *PID) lastMessage(inHand *item) (msg any, asked *call) {
 	if w := p.context.later; w != nil && w.inHand {
 		return w.msg, nil

@@ -22,8 +22,9 @@ func (p *PID) exit(reason error) {
 	}
 }
 
-// markDead is step 1 of exit. Called with p.mu held. If it returns true, the caller must call
-// finishExits.
+// markDead marks the process as dead and stores its exit reason, which is the first step of
+// [PID.exit]. It returns false if the process was already dead. The caller holds p.mu, and must
+// call finishExits if the result is true.
 func (p *PID) markDead(reason error) bool {
 	for {
 		old := p.state.Load()
@@ -56,8 +57,9 @@ func finishExits(p *PID) {
 	}
 }
 
-// finishExit runs the remaining steps of exit for p alone. Processes that die as a result are
-// appended to the list that ends at last. It returns the new end.
+// finishExit completes the exit of one process that has been marked dead. Its exit signals may kill
+// linked processes. Those are not finished here, but appended to the queue that finishExits works
+// through. finishExit takes the queue's tail and returns the new tail.
 func (p *PID) finishExit(last *PID) *PID {
 	p.sys.freeName(p)
 
@@ -77,13 +79,14 @@ func (p *PID) finishExit(last *PID) *PID {
 		b.handleDied(p)
 	}
 
-	// Nothing is added to these lists any more, but others may still remove their entries.
+	// The process is dead, so it gains no new watchers or links. Other goroutines may still remove
+	// existing ones, so take each entry under the lock.
 	for w, ok := next(p, &p.watchers); ok; w, ok = next(p, &p.watchers) {
 		w.handleDown(p, p.reason)
 	}
-	// Signal the processes that p started first, so that a supervisor that restarts p finds them
-	// dead and their names free. Those that trap exits are only asked to exit, and may still be
-	// alive.
+	// Signal p's children before its other links, so that a supervisor that restarts p finds the
+	// children dead and their names free. A child that traps exits is only asked to exit, and may
+	// still be alive then.
 	var room [4]*link
 	others := room[:0]
 	for k, ok := next(p, &p.links); ok; k, ok = next(p, &p.links) {
@@ -139,9 +142,11 @@ func signal(from, to *PID, reason error) {
 	}
 }
 
-// handleExitSignal handles an exit signal that can be trapped. Called with p.mu held; if it returns
-// true, p has died of it and the caller must call finishExits. Killed is an ordinary reason here:
-// linked processes receive it when a process is killed.
+// handleExitSignal delivers an exit signal that p may trap. That includes the signal from a linked
+// process that was killed: its reason, Killed, gets no special treatment here.
+//
+// The caller holds p.mu. If the result is true, the signal has killed p, and the caller must call
+// finishExits.
 func (p *PID) handleExitSignal(from *PID, reason error) bool {
 	switch {
 	case p.state.Load()&trapping != 0:
@@ -215,9 +220,12 @@ func (k *link) node(p *PID) *node[*link] {
 	return &k.bNode
 }
 
-// cut breaks the link during p's exit, after p's end has been removed. If the peer's end still
-// exists, cut removes it and, unless silently is set, sends the peer the exit signal. It returns
-// true if the signal killed the peer, whose exit the caller must then complete.
+// cut tells the process at the other end of a link that p has died. The caller has already removed
+// the link from p's list. cut removes it from the peer's list and sends the peer an exit signal. No
+// signal is sent if the peer has unlinked in the meantime, or if the silently argument is true.
+//
+// If the result is true, the signal has killed the peer, and the caller must complete the peer's
+// exit.
 func (k *link) cut(p *PID, silently bool) bool {
 	peer := k.peer(p)
 	peer.mu.Lock()
@@ -235,8 +243,12 @@ func connect(a, b *PID) {
 	b.links.push(&k.bNode, k)
 }
 
-// linkBetween finds the link between two locked processes; a must be alive. It searches the shorter
-// list, but not that of a dying process, which may have removed its end before the signal is sent.
+// linkBetween returns the link between two processes, or nil. Both must be locked, and the first
+// must be alive.
+//
+// Each process has a list of its links, and linkBetween searches the shorter one. It never uses the
+// list of a dead process, because an exiting process removes each link from its list before it
+// signals the peer.
 func linkBetween(a, b *PID) *link {
 	if b.links.n < a.links.n && b.Alive() {
 		a, b = b, a
@@ -272,8 +284,8 @@ func (c *Context) Link(pid *PID) {
 	switch {
 	case !p.Alive():
 	case !pid.Alive():
-		// If the processes are already linked, an exit signal with the actual reason is
-		// about to arrive.
+		// Linking to a dead process gives an exit signal with NoProcess. Skip that if the two were
+		// already linked, because the signal with the real exit reason is on its way.
 		if !p.isLinkedTo(pid) {
 			died = p.handleExitSignal(pid, NoProcess)
 		}

@@ -32,8 +32,8 @@ const (
 	ours               // a message of this package, see handleOurs
 )
 
-// The mailbox capacity, in messages, that a process keeps when idle and when busy. A busy process
-// that needs more keeps more.
+// These limit how much spare capacity an inbox keeps, in messages: restRoom while the process is
+// idle, and busyRoom while it is busy. A busy inbox may keep more if its batches are that large.
 const (
 	restRoom = 16
 	busyRoom = 1024
@@ -52,9 +52,11 @@ func (b *inbox) put(it item) (wake bool) {
 	return wake
 }
 
-// take returns all waiting items, oldest first. It reuses done, the previous batch, as the buffer
-// for new items, and releases capacity that the current load does not need. After an empty batch
-// the process may become idle: the next put wakes it up.
+// take removes and returns all waiting items as one batch, oldest first. The caller passes in the
+// previous batch, whose memory is reused for new items unless it is much larger than needed.
+//
+// If take returns no items, the process counts as idle, and the next put reports that it must be
+// woken.
 func (b *inbox) take(done []item) []item {
 	clear(done)
 	b.mu.Lock()

@@ -11,11 +11,12 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// A bridge connects a system with an ActorSystem of Proto.Actor. In a system without a bridge, the
-// only cost is an atomic load on each start and exit.
+// This file implements the bridge, which makes the processes of a [System] visible in a Proto.Actor
+// ActorSystem. A system that never uses an ActorSystem has no bridge, and only pays for an atomic
+// load on each start and exit.
 
-// ActorSystem returns [Options].ActorSystem. If that option was nil, the first call creates an
-// ActorSystem, which takes a few milliseconds and 3 MB.
+// ActorSystem returns the Proto.Actor system that was given in [Options]. If none was given, the
+// first call creates one, which takes a few milliseconds and 3 MB of memory.
 func (s *System) ActorSystem() *actor.ActorSystem { return s.ensureBridge().actors }
 
 // Actor returns the address of this incarnation in the system's [System.ActorSystem], even after
@@ -54,10 +55,11 @@ type bridge struct {
 	// Answers and events use separate queues, so that an event subscriber can wait for an answer.
 	// If the answer queue is full, further answers become dead letters.
 	answers, events outbox
-	// warnedTypes has the types of the persistent actors that were reported for having no name.
+	// warnedTypes is the set of persistent actor types for which warnOfGeneratedKey has already
+	// logged its warning.
 	warnedTypes sync.Map
 
-	// mu is taken before the lock of a process.
+	// mu guards the fields below. If a process's lock is needed too, take mu first.
 	mu       sync.Mutex
 	adapters map[*PID]*adapter
 	// names maps each name to its adapters. An old incarnation may still have its adapter when the
@@ -122,8 +124,9 @@ func (p *PID) announce() bool {
 
 func (b *bridge) idOf(p *PID) string { return p.kind + b.id + "." + strconv.FormatUint(p.id, 10) }
 
-// expose returns p's adapter, registering it on first use. It returns nil if p is dead or its name
-// is taken.
+// expose gives a process an address in the ActorSystem, unless it already has one, and returns the
+// adapter that receives messages at that address. It returns nil if the process is dead, or if
+// something else in the ActorSystem has its name.
 func (b *bridge) expose(p *PID) *adapter {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -147,8 +150,9 @@ func (b *bridge) expose(p *PID) *adapter {
 	return a
 }
 
-// withdraw undoes expose, and reports whether there was anything to undo. The exit reason is
-// recorded before any watcher can ask for it.
+// withdraw removes a process's address from the ActorSystem. It returns false if the address had
+// already been removed. It first records the exit reason, so that [ExitReason] has it by the time
+// that a watcher asks.
 func (b *bridge) withdraw(a *adapter, reason error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -223,8 +227,9 @@ func (o *outbox) add(f func()) bool {
 	return true
 }
 
-// force queues f even if the queue is full. It is used for the notification that ends a watch,
-// which must not be lost. Memory stays bounded, because each notification replaces a watch.
+// force queues f even if the queue is full. It is used to tell a watcher that a process has
+// terminated, because that message must not be lost. There is only one such message for each watch,
+// so the queue can't grow without bound.
 func (o *outbox) force(f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -73,8 +73,9 @@ type letter struct {
 	bridge  *bridge
 	to      *actor.PID
 	message any
-	// delivered means that an actor received the message and crashed while handling it. Such a
-	// message is not a dead letter, but may still need an answer.
+	// delivered means that the actor did receive the message, but crashed while handling it. The
+	// message then doesn't become a dead letter. If it was a request, its sender is still told the
+	// exit reason.
 	delivered bool
 	at        node[watcher]
 }
@@ -92,7 +93,8 @@ func (l *letter) handleDown(_ *PID, reason error) {
 	}
 }
 
-// post puts l into the process's mailbox, unless the process is dead.
+// post puts a message from Proto.Actor into the process's mailbox. It returns false if the process
+// is dead.
 func (a *adapter) post(l *letter) (alive bool) {
 	l.bridge = a.bridge
 	if !a.process.watch(&l.at, l) {
@@ -102,8 +104,9 @@ func (a *adapter) post(l *letter) (alive bool) {
 	return true
 }
 
-// toDeadLetters turns a message for a stopped actor into a dead letter, as soon as the exit reason
-// is known.
+// toDeadLetters makes a dead letter of a message that the wrapped actor can no longer handle. If
+// the process is still alive, that is put off until it exits, because a request must be answered
+// with the exit reason.
 func (a *adapter) toDeadLetters(l *letter) {
 	l.bridge = a.bridge
 	if !a.process.watch(&l.at, l) {
@@ -154,8 +157,8 @@ func (a *adapter) SendSystemMessage(to *actor.PID, message any) {
 	}
 }
 
-// watch adds a watcher, or reports false if the adapter has been withdrawn. As in Proto.Actor,
-// watching twice is the same as once.
+// watch registers an actor to be told when the process exits. It returns false if the process has
+// already been removed from the ActorSystem. As in Proto.Actor, a repeated watch has no effect.
 func (a *adapter) watch(w watching) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -198,8 +201,9 @@ func (a *adapter) Stop(to *actor.PID) {
 	}
 }
 
-// halted is a message without an effect of its own. It wakes an idle process, so that the process
-// notices the halting bit in its state, which says that it has received Proto.Actor's Stop.
+// halted is a message that only serves to wake an idle process. Proto.Actor's Stop must overtake
+// queued messages, so it sets the halting flag in the process's state. An idle process wouldn't see
+// the flag until its next message.
 type halted struct{}
 
 // halt carries out Proto.Actor's Stop: it ends the process without handling the messages in its
@@ -232,8 +236,9 @@ func (a alias) current() actor.Process {
 			return d
 		}
 	}
-	// Proto.Actor's PIDs cache a pointer to this alias, and keep using it even after a later system
-	// has registered the same name. Forward to that system's entry in the registry.
+	// No process of this system has the name, but a newer system may have registered it since. An
+	// actor.PID caches its registry lookup, so messages for the new process can still arrive at this
+	// alias. Forward them to the current entry in the registry.
 	if successor, found := a.actors.ProcessRegistry.GetLocal(a.sys.prefix + a.name); found && successor != actor.Process(a) {
 		return successor
 	}

@@ -37,8 +37,9 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	return nil
 }
 
-// sharedState is the state that all systems in one ActorSystem share. It lives in the registry, so
-// that there is no global state.
+// sharedState is the state that is common to every [System] that uses the same Proto.Actor
+// ActorSystem. To avoid a global variable, it is stored as an entry in the ActorSystem's process
+// registry.
 type sharedState struct {
 	system   *actor.ActorSystem
 	lastID   atomic.Uint64
@@ -68,9 +69,9 @@ func sharedIn(system *actor.ActorSystem) *sharedState {
 	return process.(*sharedState)
 }
 
-// nextID returns an unused actor ID. It can't collide with the IDs that the registry generates,
-// which contain no underscore. The registry's generator is not used because its method name differs
-// between versions of Proto.Actor.
+// nextID returns an unused actor ID. Proto.Actor's registry can generate IDs too, but the name of
+// that method differs between versions, so we generate our own. Ours contain an underscore and the
+// registry's don't, so they can't collide.
 func (s *sharedState) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
 
 func (s *sharedState) record(id string, reason error) {

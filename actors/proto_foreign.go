@@ -51,7 +51,7 @@ type actorProcess struct {
 	*bridge
 	props   *actor.Props
 	adapter *adapter
-	// initTimeout is the timeout of the process's start. It is negative if there is none.
+	// initTimeout is how long Init may take. It is negative if there is no limit.
 	initTimeout time.Duration
 	// id is the ID under which the actor is spawned. No other incarnation has it.
 	id          string
@@ -62,12 +62,12 @@ type actorProcess struct {
 	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is
 	// not supported.
 	unsupported error
-	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process to be
-	// forwarded to the actor. It is one higher until Init returns.
+	// backlog keeps messages from Proto.Actor in order. Normally it is 0, and senders post straight
+	// to the actor's own mailbox, which may block them, or drop or reorder messages. Otherwise
+	// messages queue in the process's mailbox, and the process forwards them to the actor.
 	//
-	// While backlog is 0, there is no earlier message to overtake, so senders bypass the process
-	// and post directly to the actor's mailbox. That mailbox may block them, or drop or reorder
-	// messages.
+	// backlog is the number of messages that are waiting to be forwarded. Init counts as one more
+	// until it returns, so that all messages queue until then.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.
@@ -169,8 +169,9 @@ func propsSpawner() (spawn actor.SpawnFunc) {
 	return spawn
 }
 
-// await waits until the actor has stopped. If the process dies first, await tells the actor to stop
-// and keeps waiting. Meanwhile [System.Lingering] counts it as work that has outlived its process.
+// await blocks until the actor has stopped. If the process that wraps the actor dies first, await
+// tells the actor to stop and goes on waiting. During that time, the call counts towards
+// [System.Lingering].
 func (ap *actorProcess) await(life context.Context) any {
 	select {
 	case <-ap.stopped:

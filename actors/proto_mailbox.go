@@ -75,9 +75,9 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 	returned := false
 	defer func() {
-		// Proto.Actor runs the continuation of a ReenterAfter as a system message. If the
-		// continuation panics, the context still holds the request that it should have answered.
-		// Save that request, so that handleCrash can have it answered with the exit reason.
+		// System messages include the continuations of ReenterAfter, which may still owe the response
+		// to a request. If one panics, save its request from the context, so that handleCrash can
+		// answer it with the exit reason.
 		if !returned && m.context.Sender() != nil {
 			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
 		}
@@ -89,8 +89,9 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 }
 
-// EscalateFailure implements actor.MessageInvoker. Proto.Actor suspends the mailbox and tells the
-// parent, which calls handleCrash.
+// EscalateFailure implements actor.MessageInvoker. It passes a panic on to Proto.Actor, which
+// suspends the mailbox and reports the failure to the actor's parent. That is our [parent] type,
+// which calls handleCrash.
 func (m *actorMailbox) EscalateFailure(reason, message any) {
 	m.context.EscalateFailure(reason, message)
 }
@@ -170,8 +171,8 @@ func (d goexitDispatcher) Schedule(run func()) {
 // to it, in the actor's goroutine.
 type parent struct{ *actorProcess }
 
-// SendSystemMessage implements actor.Process. It ignores Watch, because the parent
-// outlives the actor.
+// SendSystemMessage implements actor.Process. It handles the actor's crash and its termination.
+// Requests to watch the parent are ignored, because the parent never terminates before the actor.
 func (p parent) SendSystemMessage(_ *actor.PID, message any) {
 	switch m := message.(type) {
 	case *actor.Failure:

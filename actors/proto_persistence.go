@@ -67,8 +67,8 @@ func (ap *actorProcess) addPersistenceHooks(original *actor.Props) (*actor.Props
 	if err != nil {
 		return nil, err
 	}
-	// Our hook must run first. It adds a context decorator, and the actor's own hooks may make
-	// Proto.Actor apply the decorators, after which it would be too late to add one.
+	// Put our hook ahead of the actor's own OnInit hooks. Ours adds a context decorator, which only
+	// works until Proto.Actor has applied the decorators, and the other hooks may trigger that.
 	*onInit = append([]func(actor.Context){ap.preparePersistent}, *onInit...)
 	*middleware = slices.Clip(*middleware) // or Configure would append to the original's array
 	return props.Configure(actor.WithSpawnMiddleware(ap.addHooksToChildren)), nil
@@ -121,10 +121,11 @@ func (ap *actorProcess) warnOfGeneratedKey(a actor.Actor, key string) {
 		slog.String("advice", "this key changes at each restart; name the actor with actors.WithName, and its children with SpawnNamed"))
 }
 
-// awaitJournals waits until no actor of an earlier process with the same name can write to a
-// journal any more. It returns an error if this process dies first.
+// awaitJournals delays the start of a process until its journals are safe to replay. Persistent
+// actors of an earlier process with the same name may still be running, and it waits until none of
+// them can write any more. It returns an error if the new process dies first.
 //
-// It also tells those earlier actors to stop, rather than leaving that to their parent, which may
+// It tells each of those actors to stop directly, because the parent that would normally do so may
 // be stuck.
 func (ap *actorProcess) awaitJournals(life context.Context) error {
 	claims := ap.shared.journals.claimsOn(ap.registeredName())
@@ -161,9 +162,11 @@ func (ap *actorProcess) awaitJournals(life context.Context) error {
 // a supervisor gives a worker to stop.
 const maxRevocationDelay = 5 * time.Second
 
-// revocationDelay returns how long the actors of the previous process may wait for their children
-// to stop, before the new process revokes their right to use the journals. The delay is part of the
-// new process's start, so it is at most half of the init timeout.
+// revocationDelay returns how long a new process waits for its predecessor's persistent actors to
+// finish stopping. They can't finish until their children have stopped, which may never happen.
+// After the delay, the new process takes the journals away from them.
+//
+// The wait happens during Init, so it is at most half of the init timeout.
 func (ap *actorProcess) revocationDelay() time.Duration {
 	if ap.initTimeout < 0 {
 		return maxRevocationDelay
@@ -171,8 +174,9 @@ func (ap *actorProcess) revocationDelay() time.Duration {
 	return min(maxRevocationDelay, ap.initTimeout/2)
 }
 
-// revoke ends the claims of earlier actors. A holder that is running a callback keeps its claim
-// until that callback returns.
+// revoke takes the journals away from an earlier process's actors that have not stopped in time, by
+// ending their claims. An actor that is in the middle of a callback keeps its claim until the
+// callback returns.
 func (ap *actorProcess) revoke(claims []*journalClaim) {
 	for _, claim := range claims {
 		claim.mu.Lock()
@@ -217,9 +221,9 @@ func (c *journalClaim) beginCallback() bool {
 	return c.inUse
 }
 
-// endCallback records that the actor which holds the claim has returned from a callback. If isLast
-// is set, that ends the claim. endCallback reports whether the claim has ended, for this reason or
-// because it was revoked. If so, the caller must release the claim.
+// endCallback records that the actor has returned from a callback, and reports whether the caller
+// must now release the actor's claim on its journal. That is the case if the caller says that this
+// was the last callback under the claim, or if the claim has been revoked.
 func (c *journalClaim) endCallback(isLast bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -238,11 +242,12 @@ func (c *journalClaim) markStopping() {
 	}
 }
 
-// take gives w a new claim on its journal, already marked as in use by a callback. It returns nil
-// if w's process has exited.
+// take grants an actor a claim, the permission to write to its journal. The claim is already marked
+// as in use by a callback.
 //
-// The next process with the same name only starts after that exit. So when the new process calls
-// [journalClaims.claimsOn], the result is complete: the old process can't add a claim later.
+// take returns nil if the actor's process has exited. A successor with the same name can only start
+// after that exit, so no claim can appear after the successor has listed them with
+// [journalClaims.claimsOn].
 func (j *journalClaims) take(w *journalWriter) *journalClaim {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -281,30 +286,33 @@ type supervisingContext interface {
 	actor.Supervisor
 }
 
-// journalWriter is the context of a persistent actor whose process has a name. It lies directly
-// around Proto.Actor's context, inside any decorators of the actor's own.
+// journalWriter is the context decorator that gives a persistent actor a stable journal key. It is
+// only used if the actor's process has a name. It wraps Proto.Actor's context directly, and the
+// actor's own decorators wrap it in turn.
 type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
-	// key is the key of the actor's journal: the actor's ID, with the name of the process in place
-	// of the part that was generated for this incarnation. It is the ID that the actor would have
-	// without a supervisor.
+	// key identifies the actor's journal, and stays the same across restarts. It is the actor's ID
+	// with the generated prefix replaced by the name of the process, such as "name" or "name/child".
+	// The actor would have this ID if it had been spawned without a supervisor.
 	key string
-	// process is the actor's entry in the registry, through which a successor stops it.
+	// process is the actor's entry in Proto.Actor's registry. After a restart, the new process uses
+	// it to stop this actor.
 	process actor.Process
-	// starting is set while the actor handles Started, which is when the plugin asks for the key.
-	// It is atomic because timers call Self from other goroutines.
+	// starting is set while the actor handles its Started message. That is when the persistence
+	// plugin calls Self to get the journal's key. The field is atomic because timers call Self from
+	// other goroutines.
 	starting atomic.Bool
 
 	// Only the goroutine that runs the actor's mailbox uses the remaining fields.
 
-	// claim is the actor's permission to use its journal, or nil if it has none. A claim that was
-	// revoked stays here until the actor's next callback notices.
+	// claim is the actor's permission to use its journal, or nil if it has none. Revoking a claim
+	// doesn't clear this field; the actor finds out when it begins its next callback.
 	claim *journalClaim
-	// finished means that the actor has received Stopped, or has crashed while handling Stopping.
-	// Proto.Actor may never run such an actor again, and the actor then couldn't release a claim on
-	// its journal. So from now on it takes a claim for each callback, and releases it right
-	// afterwards.
+	// finished means that the actor has received Stopped, or has crashed while handling Stopping. Any
+	// callback may now be its last, so a claim on the journal that it kept between callbacks might
+	// never be released. A finished actor therefore takes a new claim for each callback, and releases
+	// it when the callback returns.
 	finished bool
 }
 
@@ -383,9 +391,12 @@ func (w *journalWriter) Self() *actor.PID {
 	return self
 }
 
-// isCalledByPlugin reports whether the persistence plugin has called Self, directly or through the
-// Self methods of decorators. Nothing else tells that call apart from those of other middleware,
-// which must get the real PID: the middleware for tracing, for example, finds its spans by it.
+// isCalledByPlugin reports whether the current call to Self comes from the persistence plugin,
+// directly or through the Self methods of decorators. It inspects the stack, because there is no
+// other way to tell.
+//
+// Only the plugin may get the journal's key from Self. Other middleware needs the real PID:
+// tracing, for example, uses it to look up spans.
 func isCalledByPlugin() bool {
 	var callers [32]uintptr
 	frames := runtime.CallersFrames(callers[:runtime.Callers(2, callers[:])])

@@ -6,9 +6,11 @@ import "github.com/asynkron/protoactor-go/actor"
 // picks a routee in the goroutine of the sender. Its routees are managed by a separate actor, whose
 // ID is the router's plus "/router".
 
-// sendToRouter routes a message, or makes it a dead letter if the router is stopping. A pool loses
-// its routees while it stops, and panics once it has none. Without this check, every restart by a
-// supervisor could crash the senders.
+// sendToRouter passes a message to the router, or makes it a dead letter if the router is stopping.
+//
+// A pool router loses its routees as it stops, and routing panics once none are left. Routing runs
+// in the sender's goroutine, so senders could otherwise crash whenever a supervisor restarts the
+// router.
 func (ap *actorProcess) sendToRouter(message any) {
 	routed := false
 	defer func() {
@@ -27,15 +29,16 @@ func (ap *actorProcess) isStopping() bool {
 	return ap.stopReason.Load() != nil || !ap.adapter.process.Alive()
 }
 
-// maxRouterRestarts is the limit of Proto.Actor's default strategy.
+// maxRouterRestarts is how many times retryRouter restarts a router before it gives up.
+// Proto.Actor's default supervisor strategy has the same limit.
 const maxRouterRestarts = 10
 
-// retryRouter handles a router that crashed while spawning its routees, for example because their
-// producer function panicked. Spawning a router blocks until all its routees exist, so retryRouter
-// restarts the router, as Proto.Actor would.
+// retryRouter restarts a router that crashed while creating its routees, for example because their
+// producer function panicked. Proto.Actor would do the same. Without a restart, the call that
+// spawns the router would block forever, because it waits until all routees exist.
 //
-// If the router keeps crashing, the start of the process fails. Its Init then stays blocked inside
-// Proto.Actor's package router, and [System.Lingering] keeps counting it.
+// If the router keeps crashing, retryRouter gives up and the process fails to start. The goroutine
+// that runs Init then stays blocked in the spawn call, and [System.Lingering] keeps counting it.
 func (ap *actorProcess) retryRouter(failure *actor.Failure, reason error) {
 	router := ap.process(failure.Who)
 	failure.RestartStats.Fail()

@@ -4,8 +4,9 @@ import (
 	"runtime"
 )
 
-// Messages of this package itself: boot, *stopOrder, *monitor (a Down), *exitSignal, *timer,
-// *request (a Response), *debugRequest, *letter, helperCrash and halted.
+// Besides the user's messages, a mailbox carries these internal ones: boot, *stopOrder, *monitor
+// (delivered as a Down), *exitSignal, *timer, *request (delivered as a Response), *debugRequest,
+// *letter, helperCrash and halted.
 
 // boot is the first message of every process.
 type boot struct{}
@@ -16,11 +17,11 @@ type stopOrder struct{ reason error }
 // helperCrash says that a function given to Go or Forward panicked in another goroutine.
 type helperCrash struct{ reason error }
 
-// InvokeUserMessage handles all waiting messages. The mailbox calls it after a wake-up, from one
-// goroutine at a time.
+// InvokeUserMessage handles all of the process's waiting messages. Proto.Actor's mailbox calls it
+// when the process is woken, from one goroutine at a time.
 //
-// After each idle period it runs in a new goroutine, whose small stack is expensive to grow, so the
-// call chain from here to a callback is kept shallow.
+// Keep the chain of calls from here to a callback shallow. A process that has been idle may run on
+// a new goroutine, and growing that goroutine's small stack is expensive.
 func (i *invoker) InvokeUserMessage(any) {
 	p := (*PID)(i)
 	if !p.enter() {
@@ -127,7 +128,8 @@ func (p *PID) handleOurs(m any) error {
 	return p.impl.HandleInfo(c, m.(infoConverter).info())
 }
 
-// infoConverter is an internal message that is converted before it is passed to HandleInfo.
+// infoConverter is implemented by internal messages that reach HandleInfo in another form, which
+// the info method returns. For example, a *monitor becomes a [Down].
 type infoConverter interface{ info() any }
 
 func (m *monitor) info() any    { return Down{Ref: Ref{m}, PID: m.target, Reason: m.reason} }
@@ -153,15 +155,19 @@ func (p *PID) handleStopRequest(reason error) error {
 	return reason
 }
 
-// end runs Terminate, if Init has succeeded and the process is not dead, sends the last replies,
-// and exits. inHand is nil if no message was being handled.
+// end shuts the process down after a callback has returned an error or panicked. It runs Terminate,
+// logs any crash, sends the replies queued by ReplyLast, and exits. Terminate is skipped if Init
+// didn't succeed or the process is already dead.
+//
+// inHand is the message that was being handled, for the crash log. It may be nil.
 func (p *PID) end(reason error, inHand *item) {
 	returned := false
 	defer func() {
 		if !returned {
 			reason = panicReason(recover())
 		}
-		// The log handler may call runtime.Goexit.
+		// Defer the remaining steps, so that they run even if the log handler calls runtime.Goexit
+		// during report.
 		defer p.exit(reason)
 		defer p.leave()
 		defer p.replyLast()
@@ -196,7 +202,8 @@ func (p *PID) leave() {
 			continue
 		}
 		if old&lingering != 0 {
-			// The killer counts p as lingering before it releases this lock.
+			// markDead adds this callback to the lingering count while it holds p.mu. Taking the lock
+			// here ensures that the decrement below comes after that increment.
 			p.mu.Lock()
 			p.forget()
 			p.mu.Unlock()
@@ -206,5 +213,6 @@ func (p *PID) leave() {
 	}
 }
 
-// forget releases the state of a dead process. Called with p.mu held, when no callback is running.
+// forget drops a dead process's state and deferred work, so that they can be garbage collected. The
+// caller holds p.mu, and no callback may be running.
 func (p *PID) forget() { p.impl, p.context.later = nil, nil }

@@ -37,12 +37,17 @@ func WithKind(kind string) StartOption { return func(o *startOptions) { o.kind =
 // fails with ErrInitTimeout. Zero means the default.
 func WithInitTimeout(d time.Duration) StartOption { return func(o *startOptions) { o.initTimeout = d } }
 
-// Start starts a process without a link, and returns once its Init has returned. If Init fails,
-// Start returns Init's error (such as ErrIgnore), or *PanicError or ErrGoexit after a crash. If an
-// exit signal ends the new process, Start returns the reason, such as Killed. The other errors are
-// ErrInitTimeout, *AlreadyStartedError, ErrSystemClosed, and a *WaitError if ctx ended. ctx only
-// matters until Start returns. A failed start leaves nothing behind: the name is free when Start
-// returns. As with [PID.Call], the error is never an orderly exit reason by [IsNormal].
+// Start starts a process without a link, and returns once its Init has returned. ctx only limits
+// the start, not the life of the process. The possible errors are:
+//
+//   - the error that Init returned, such as ErrIgnore;
+//   - a *PanicError or ErrGoexit if Init crashed;
+//   - the exit reason, such as Killed, if an exit signal ended the new process;
+//   - a *WaitError if ctx ended;
+//   - ErrInitTimeout, *AlreadyStartedError or ErrSystemClosed.
+//
+// A failed start leaves nothing behind: the name is free when Start returns. As with [PID.Call],
+// [IsNormal] is false for every error, so a callback that returns the error crashes its process.
 func (s *System) Start(ctx context.Context, impl Process, opts ...StartOption) (*PID, error) {
 	return s.start(ctx, nil, nil, impl, opts)
 }
@@ -173,7 +178,8 @@ func (p *PID) tieToStarter(m *monitor) error {
 	if !starter.Alive() {
 		return starter.reason
 	}
-	// Don't lock p: nobody else can reach it yet, and waiting for a lock here could deadlock.
+	// The calls below normally need both processes locked. Here p needs no lock, because no other
+	// goroutine can reach it yet. Locking it while we hold the starter's lock could deadlock.
 	if m != nil {
 		m.set(p)
 	} else {

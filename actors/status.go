@@ -91,8 +91,8 @@ func logValueOf(v any) any {
 	return shown.Any()
 }
 
-// debugRequest is a function that a process runs on a caller's behalf between two callbacks. It is
-// not a message, and no callback sees it.
+// debugRequest asks a process to run a function between two callbacks, for [GetStatus], [Inspect]
+// or [Replace]. It goes through the mailbox, but is never passed to a callback.
 type debugRequest struct {
 	call *call
 	do   func(p *PID) (any, error)

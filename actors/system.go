@@ -13,10 +13,11 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 )
 
-// A process has one of Proto.Actor's mailboxes, which runs its callbacks one after the other in a
-// goroutine while there is work. It is not spawned as an actor: an actor's context, parent,
-// children, watchers, lifecycle messages and restarts cannot express Erlang's rules. The files
-// proto*.go make a process look like an actor from outside.
+// Each process borrows one thing from Proto.Actor: a mailbox, which runs the process's callbacks
+// one at a time and only uses a goroutine while there is work. A process is not itself an actor,
+// because Erlang's rules can't be expressed with Proto.Actor's contexts, parents, children,
+// watchers, lifecycle messages and restarts. The files proto*.go make a process look like an actor
+// to other actors.
 
 // Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it
 // with locks held. Throughput is the number of messages after which a mailbox yields.
@@ -59,8 +60,8 @@ type System struct {
 
 	lastID atomic.Uint64
 
-	// mu guards the fields below. While it is held, the only other locks that may be acquired are
-	// those needed for a send: an inbox's and the dispatcher's.
+	// mu guards the fields below. Code that holds it may send a message, which takes the locks of an
+	// inbox and of the dispatcher. It must not take any other lock.
 	mu        sync.Mutex
 	names     map[string]*PID
 	processes list[*PID]
@@ -80,8 +81,9 @@ func NewSystem(o Options) *System {
 		prefix:     o.NamePrefix,
 		names:      make(map[string]*PID),
 		emptied:    make(chan struct{}),
-		// This queue allocates per message but keeps nothing when empty, and it only carries
-		// wake-ups. The alternative, a ring, would be a quarter of an idle process's memory.
+		// Proto.Actor's lock-free mailbox allocates for every message, but holds no memory when it is
+		// empty. That suits us, because we only send wake-ups through it. The ring-buffer mailbox would
+		// account for a quarter of an idle process's memory.
 		mailbox: actor.UnboundedLockfree(),
 	}
 	if s.clock == nil {
@@ -132,8 +134,8 @@ type invoker PID
 
 var _ actor.MessageInvoker = (*invoker)(nil)
 
-// InvokeSystemMessage is unused, because system messages overtake ordinary messages, whereas
-// signals must stay in order with them.
+// InvokeSystemMessage is never called. Proto.Actor's system messages overtake ordinary ones, so we
+// don't use them: exit signals must arrive in order with other messages.
 func (i *invoker) InvokeSystemMessage(any) {}
 
 // EscalateFailure is called by the mailbox if InvokeUserMessage panics, which would be a bug in
@@ -147,7 +149,8 @@ func (s *System) Whereis(name string) *PID {
 	defer s.mu.Unlock()
 	holder := s.names[name]
 	if !holder.Alive() {
-		// Watchers are notified of the death before the name is freed.
+		// A process is marked dead just before its name is freed, and others may already have seen it
+		// die.
 		return nil
 	}
 	return holder
@@ -303,8 +306,9 @@ func (p *pool) Schedule(fn func()) {
 // Throughput implements Dispatcher.
 func (p *pool) Throughput() int { return defaultThroughput }
 
-// work runs fn and then further scheduled functions, until the pool no longer needs this goroutine.
-// If a function ends the goroutine, a new goroutine will replace it.
+// work is the body of a pool goroutine. It runs fn, then waits in the idle list for further
+// functions. It returns when the idle list is full or the pool is closed. A function that calls
+// runtime.Goexit does no harm, because Schedule starts new goroutines as needed.
 func (p *pool) work(fn func()) {
 	var next chan func()
 	for fn != nil {
@@ -383,15 +387,17 @@ type Resumer interface {
 // channel, before it continues. It matters only under a [Resumer]; otherwise it does nothing.
 func (c *Context) Resumed() { c.self.sys.endWait(c.self.id) }
 
-// endWait is called after a goroutine has waited for a process of s. Under a Resumer, it blocks
-// until the goroutine may continue.
+// endWait must be called by a goroutine that has been blocked waiting for a process, for example
+// for a reply. In a simulation (see [Resumer]), it blocks until it is that goroutine's turn to run.
+// Otherwise it does nothing.
 func (s *System) endWait(who uint64) {
 	if s != nil && s.resumer != nil {
 		s.resumer.Resume(who)
 	}
 }
 
-// helperID is the context of a function started by Go; it identifies the function.
+// helperID is the context that a function started by [Context.Go] gets in a simulation. It carries
+// an ID, by which the [Resumer] recognizes the function's goroutine after a wait.
 type helperID struct {
 	context.Context
 	id uint64
@@ -406,7 +412,8 @@ func (h helperID) Value(key any) any {
 	return h.Context.Value(key)
 }
 
-// waiterOf identifies the process that waits with ctx.
+// waiterOf returns the ID by which a [Resumer] knows the goroutine that is using ctx. That is the
+// ID of a process, or of a function started by [Context.Go], or 0 for any other goroutine.
 func waiterOf(ctx context.Context) uint64 {
 	if p := callerOf(ctx); p != nil {
 		return p.id
@@ -415,7 +422,8 @@ func waiterOf(ctx context.Context) uint64 {
 	return id
 }
 
-// runHelper runs a function given to Go in a goroutine of its own, when its turn comes.
+// runHelper runs a function passed to [Context.Go] in a new goroutine. In a simulation, the
+// dispatcher decides when it begins.
 func (p *PID) runHelper(ctx context.Context, fn func(ctx context.Context) any) {
 	if p.sys.resumer == nil {
 		go p.help(ctx, fn)

@@ -32,11 +32,12 @@ type replicationEnv struct {
 	snappy         compression
 	meter          *replicationMeter
 	traffic        *replicationTraffic
-	// replicator is set before the connections start.
+	// replicator is the process that runs this replication, to which both connection processes
+	// report. It is set before they start.
 	replicator atomic.Pointer[actors.PID]
 	// flight is the flight recorder of the current consumer connection.
 	flight atomic.Pointer[flightRecorder]
-	// reached is the producer's address when the last connection to it was opened.
+	// reached is the address at which we last connected to the producer.
 	reached atomic.Pointer[string]
 }
 
@@ -55,8 +56,8 @@ func (e *replicationEnv) logger(part string) *slog.Logger {
 
 const (
 	firstRetry = 100 * time.Millisecond
-	// absentRetry is the maximum backoff, in place of lastRetry, for a node that may come back at
-	// any moment.
+	// absentRetry is the maximum backoff after a temporary failure, for example while the node is
+	// down or starting. Other failures back off for longer, up to lastRetry.
 	absentRetry = time.Second
 )
 
@@ -73,7 +74,8 @@ type connector struct {
 
 // Messages from a connection process to itself and to its replicator.
 type (
-	// retryConnect ends the pause before the next attempt. hurry also resets the backoff.
+	// retryConnect tells a process that is backing off to try connecting now. If its hurry field is
+	// set, the backoff also starts again from the shortest delay.
 	retryConnect  struct{ hurry bool }
 	socketOpened  struct{ conn net.Conn }
 	connectFailed struct{ err error }
@@ -97,7 +99,8 @@ type (
 	}
 )
 
-// begin registers the process with its replicator and starts the first attempt.
+// begin tells the replicator that this connection process has started, and makes the first attempt
+// to connect.
 func (cn *connector) begin(c *actors.Context) {
 	c.Send(cn.env.replicator.Load(), connStarted{role: cn.role, pid: c.Self()})
 	cn.attempt(c)
@@ -225,12 +228,13 @@ func backoff(attempt int, first, last time.Duration, jitter func(time.Duration) 
 	return d + jitter(d/4)
 }
 
-// compression tracks whether the two nodes of a replication agreed to use Snappy. Nodes may refuse
-// it, and a consumer that has refused it can't read compressed documents. So once the consumer has
-// refused, the producer isn't asked for it. The two ends connect at the same time; if the producer
-// has already agreed, both connections start over.
+// compression keeps the two ends of a replication in agreement about Snappy. Either node may refuse
+// the feature, and a consumer that has refused it can't read compressed documents. So once the
+// consumer has refused, we no longer ask the producer for it. The two ends connect concurrently, so
+// the producer may have agreed already. In that case both connections are closed and reopened.
 //
-// It outlives the connections, so that later ones know the result. It is safe for concurrent use.
+// A compression is kept across reconnects, so that the refusal is remembered. It is safe for
+// concurrent use.
 type compression struct {
 	mu              sync.Mutex
 	consumerRefused bool

@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// producerExitLimit is how long the consumer connection waits to be taken down by the supervisor
-// after the producer's socket has failed. The producer connection exits first, because it has the
-// true cause.
+// producerExitLimit is how long the consumer connection stays alive after the producer's socket has
+// failed. It lets the producer connection exit first, because that process knows the real cause,
+// and expects the supervisor to stop it next. If the limit passes, it exits by itself.
 const producerExitLimit = time.Second
 
 // consumerConn is the process for the consumer's end of a replication. It runs the relay and the
@@ -35,8 +35,8 @@ type consumerConn struct {
 	ticking  bool
 	// expectsNoops means that the consumer has asked the producer for NOOPs.
 	expectsNoops bool
-	// lost means that the producer's socket has failed and the producer connection was told. This
-	// process now only waits for its supervisor to stop it.
+	// lost means that the producer's socket has failed. This process has told the producer
+	// connection, which will exit, and is now only waiting for the supervisor to stop it too.
 	lost bool
 	// crash is why the process is about to exit.
 	crash  *CrashError
@@ -80,8 +80,8 @@ type (
 	changeStreams struct{ changes []streamChange }
 	// shutStreams requests a planned stop of the connection.
 	shutStreams struct{}
-	// askedFrames is a call with a batch of frames for which the relay needs verdicts. The verdicts
-	// are filled in before the call is answered.
+	// askedFrames is a call from the relay, which asks whether to forward or drop each frame of a
+	// batch. The process writes its decisions into verdicts before it replies.
 	askedFrames struct {
 		from     relay.Side
 		frames   []mcbp.Frame
@@ -93,8 +93,8 @@ type (
 )
 
 type (
-	// consumerCrashed tells the replicator why the consumer connection is about to exit. exitNow is
-	// the answer.
+	// consumerCrashed tells the replicator that the consumer connection has crashed, and why. The
+	// connection process exits when the replicator replies with exitNow.
 	consumerCrashed struct {
 		pid    *actors.PID
 		reason *CrashError
@@ -122,7 +122,8 @@ func (cc *consumerConn) Init(c *actors.Context) error {
 
 func (cc *consumerConn) exiting() bool { return cc.crash != nil }
 
-// HandleCall answers nothing after a crash. The callers learn of the crash when the process exits.
+// HandleCall ignores calls once the connection has crashed. The process is about to exit, and those
+// calls then fail with its exit reason.
 func (cc *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	if cc.exiting() {
 		return nil
@@ -150,8 +151,8 @@ func (cc *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any)
 	return nil
 }
 
-// decide fills in the verdict for each frame in batch. It stops at a frame that crashes the
-// connection.
+// decide asks the state machine whether the relay should forward or drop each frame of a batch, and
+// stores the verdicts in the batch. If a frame crashes the connection, the rest are skipped.
 func (cc *consumerConn) decide(batch *askedFrames) {
 	for i, f := range batch.frames {
 		if f.Opcode() == mcbp.OpDCPSystemEvent { // these are for the oldTTLFilter
@@ -169,8 +170,8 @@ func (cc *consumerConn) decide(batch *askedFrames) {
 	}
 }
 
-// recordTransition records and counts a vbucket's state change, after the change of the
-// connection's phase that may have caused it.
+// recordTransition adds a vbucket's state change to the flight recorder and the metrics. It first
+// records any change of the connection's phase, so that the cause appears before its effect.
 func (cc *consumerConn) recordTransition(vb uint16, from, to streamState) {
 	cc.enter(cc.machine.phase)
 	cc.flight.vbucket(cc.now, vb, from, to)
@@ -218,17 +219,21 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report notifies the replicator of a crash. This process exits only after the replicator has
-// published the crash, so that a rebalance can fail without waiting for the connection to be torn
-// down. In the meantime this process gives no verdicts, so the relay forwards no frame that needs
-// one. If the replicator has died, its supervisor stops this process.
+// report tells the replicator if the connection has crashed. The process then stays alive until the
+// replicator has published the crash, so that a rebalance can fail without waiting for the
+// connection to be torn down. If the replicator has died, the supervisor stops this process
+// instead.
+//
+// While it waits, the process doesn't reply to the relay, so no frame that needs its decision is
+// forwarded.
 func (cc *consumerConn) report(c *actors.Context) {
 	if cc.exiting() {
 		c.Send(cc.env.replicator.Load(), consumerCrashed{c.Self(), cc.crash})
 	}
 }
 
-// join starts the relay between the two sockets. Only then can streams be added.
+// join starts relaying frames between the consumer's socket and the producer's, now that both are
+// open. Requests to add streams wait until then.
 func (cc *consumerConn) join(c *actors.Context, msg joinProducer) {
 	if err := cc.env.snappy.check(cc.env.replication); err != nil {
 		cc.handleCrashed(RoleConsumer, err)
@@ -261,8 +266,10 @@ func (cc *consumerConn) join(c *actors.Context, msg joinProducer) {
 	cc.perform(c)
 }
 
-// askProcess forwards the relay's requests for verdicts to the connection process. It runs the
-// filter itself, because the process must not wait for the network.
+// askProcess is the relay's Decider: it asks the consumer connection's process whether to forward
+// or drop frames. It first applies the [oldTTLFilter] to collection events. That happens here, in
+// the relay's goroutine, because the filter may query the producer, and the process must not block
+// on the network.
 type askProcess struct {
 	pid    *actors.PID
 	filter *oldTTLFilter
@@ -335,9 +342,10 @@ func (cc *consumerConn) tickEvery() time.Duration {
 func (cc *consumerConn) progress(vb uint16) uint64         { return cc.relay.Seen(vb) + cc.relay.Controls() }
 func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unwritten(side) > 0 }
 
-// handleRelayStopped determines which socket failed. If it was the producer's, the producer
-// connection must exit first, because it knows the real cause: the socket may have closed only
-// because that process died.
+// handleRelayStopped handles the end of the relay, usually because one of its sockets failed.
+// Normally this process then crashes. If the producer's socket failed, it tells the producer
+// connection and lets that process exit first. Only the producer connection knows the real cause,
+// since the socket may have closed merely because that process died.
 func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err
@@ -369,9 +377,9 @@ func (cc *consumerConn) handleCrashed(role string, err error) {
 	cc.crash = &CrashError{Role: role, Err: err, Flight: cc.flight.events()}
 }
 
-// producerConn is the process for the producer's end of a replication. It opens the socket; the
-// relay that uses it belongs to the consumer connection. When the relay loses this socket, this
-// process exits, so that the supervisor and the replicator see whose socket it was.
+// producerConn is the process for the producer's end of a replication. It only opens the socket,
+// which is then used by the relay in the consumer connection. If the socket fails, this process
+// exits, so that the supervisor and the replicator attribute the failure to the producer.
 type producerConn struct {
 	actors.Base
 	env     *replicationEnv

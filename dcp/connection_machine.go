@@ -41,8 +41,8 @@ type consumerMachine struct {
 	watchStale bool
 	// changed is called for each state change of a vbucket, if set.
 	changed func(vb uint16, from, to streamState)
-	// ended is called for each STREAM_END, even a malformed one, with the stream it refers to (see
-	// vbucket.endOf), if set.
+	// ended, if set, is called for every STREAM_END, even a malformed one. Its second argument says
+	// which of the vbucket's streams the frame refers to; see [vbucket.endOf].
 	ended func(f mcbp.Frame, of string)
 	out   []RawEffect
 }
@@ -103,9 +103,9 @@ type vbucket struct {
 	dependentCalls []*streamCall
 }
 
-// maxPreviousOpaques is how many opaques of earlier streams to remember per vbucket. That is
-// enough, because the engine sends a stream's STREAM_END before it can accept this many further
-// requests for the vbucket.
+// maxPreviousOpaques is how many opaques of closed streams each vbucket remembers, in order to
+// recognize their late STREAM_ENDs. The engine sends a stream's STREAM_END before it can accept
+// this many further requests for the vbucket, so older opaques aren't needed.
 const maxPreviousOpaques = 16
 
 // machineCounts counts unexpected but harmless events.
@@ -128,7 +128,8 @@ type streamCall struct {
 	id   callID
 	open int
 	errs map[uint16]error
-	// added are the vbuckets whose streams this call depends on.
+	// added lists the vbuckets whose streams this call opened or found already open. If one of those
+	// streams ends before the call is answered, the call fails for that vbucket.
 	added []*vbucket
 }
 
@@ -145,14 +146,17 @@ const (
 	opAdd opKind = iota
 	opClose
 	opTakeover
-	// opResume is an add that refuses a rollback on the consumer's behalf: it fails with
-	// [RollbackRefused], and the copy keeps its data. In the queue it becomes an opAdd.
+	// opResume adds a stream, but doesn't let the consumer's copy roll back. If the producer asks for
+	// a rollback, the operation fails with [RollbackRefused] and the copy keeps its data. It is
+	// queued as an opAdd with the keep field set.
 	opResume
-	// opResumeTakeover is a takeover that refuses a rollback, as opResume does.
+	// opResumeTakeover is an opTakeover that, like opResume, doesn't let the consumer's copy roll
+	// back.
 	opResumeTakeover
-	// opRollBack is an add that allows a rollback which this connection has refused before, now
-	// that the copies have been compared. Any other connection refuses the rollback like opResume,
-	// because its producer may have lost more data since.
+	// opRollBack retries a stream that failed with [RollbackRefused], after the caller has compared
+	// the copies and accepted the rollback. The rollback is only allowed on the connection that
+	// refused it. On a newer connection this acts like opResume, because the producer may have lost
+	// more data in the meantime.
 	opRollBack
 )
 
@@ -161,8 +165,8 @@ type streamOp struct {
 	kind opKind
 	vb   *vbucket
 	call *streamCall
-	// settled means that the call already has the result. The operation itself may continue until
-	// the engine answers.
+	// settled means that the operation's result has been reported to its call. That can happen before
+	// the operation is over, for example when it has failed but still awaits an engine's reply.
 	settled bool
 
 	// The following fields are used by adds and takeovers.
@@ -173,8 +177,8 @@ type streamOp struct {
 	denied      bool
 	rolledBack  bool
 	rollbacks   int
-	// keep means that the copy must keep its data, so rollbacks are refused. refused describes the
-	// refused rollback, if any.
+	// keep means that the consumer's copy must not be rolled back. If the producer asks for a
+	// rollback anyway, refused holds the error with which the operation will fail.
 	keep      bool
 	refused   *RollbackRefused
 	requested mcbp.VBucketState
@@ -201,7 +205,8 @@ func newConsumerMachine(limits Limits) *consumerMachine {
 	}
 }
 
-// takeEffects returns the RawEffects of the last event.
+// takeEffects returns the actions that the connection process must now carry out, such as sending a
+// frame or answering a call, and clears the list.
 func (m *consumerMachine) takeEffects() []RawEffect {
 	if m.watchStale && m.phase != phaseCrashed {
 		m.emit(RawWatch{VBs: m.watchedVBuckets()})
@@ -483,8 +488,9 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	op := v.op
 	switch {
 	case op.active:
-		// This is the normal end of a takeover. Only the answer to ADD_STREAM may still be
-		// outstanding.
+		// The consumer is already active, so the takeover has succeeded and its stream is expected to
+		// end. If the consumer hasn't answered the ADD_STREAM yet, the operation completes when it
+		// does.
 		v.forget()
 	case !op.addAnswered:
 		m.crash(&UnexpectedStreamEnd{VB: v.vb, AddOpaque: op.addOpaque, StreamOpaque: opaque, Reason: reason})
@@ -494,9 +500,12 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	}
 }
 
-// findOperation finds the operation that an answer belongs to. An answer with a retired opaque is
-// late: it is dropped and counted. An opaque that was never issued means that the engines are out
-// of step, which no longer matters once the connection is shutting down.
+// findOperation returns the operation that an engine's reply belongs to. If no request with that
+// opaque is outstanding, it returns nil, and there are two cases:
+//
+//   - The opaque belongs to a request that is already over. The reply is counted as late.
+//   - We never sent such a request. The engines are then out of step, and the connection crashes.
+//     During a planned stop that no longer matters, so the reply is only counted as late.
 func (m *consumerMachine) findOperation(from relay.Side, f mcbp.Frame) *streamOp {
 	request, fate := m.opaques.lookup(f.Opaque())
 	if fate == opaqueOutstanding && (request.opcode != f.Opcode() || request.role != roleOf(from)) {
@@ -535,8 +544,8 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 			Op: mcbp.OpDCPAddStream, VB: op.vb.vb, Role: RoleConsumer, Status: f.Status(), Privilege: mcbp.MissingPrivilege(f),
 		}
 		if op.denied && f.Status() == mcbp.StatusNoAccess {
-			// The consumer is relaying the producer's refusal, and this is the only privilege that
-			// can have caused it.
+			// The producer denied the STREAM_REQ, and the consumer is passing that on. A STREAM_REQ needs
+			// only one privilege, so we know which one is missing.
 			err.Role, err.Privilege = RoleProducer, privilegeToStream
 		}
 		m.setState(op.vb, streamNone)
@@ -627,9 +636,10 @@ func (m *consumerMachine) streamRequest(f mcbp.Frame, now time.Time) {
 	}
 }
 
-// streamRequestAnswer handles the producer's answer to a STREAM_REQ. If the producer asks for a
-// rollback, the consumer gets more time. But if the copy must keep its data, the consumer is told
-// that the request failed, and fails its ADD_STREAM.
+// streamRequestAnswer handles the producer's reply to a STREAM_REQ. If the reply asks for a
+// rollback, it is normally forwarded, and the operation gets a longer timeout so that the consumer
+// can roll back. If the consumer's copy must keep its data, the reply is replaced with an error
+// instead, which makes the consumer fail the ADD_STREAM.
 func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay.Verdict {
 	op, ok := m.byStream[f.Opaque()]
 	if !ok || op.vb.opaque != f.Opaque() || op.addAnswered {
@@ -660,8 +670,9 @@ func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay
 	return relay.Pass
 }
 
-// maxRollbacks is how many rollbacks of one add count as progress. Engines need one rollback, or
-// one for each entry of their failover logs. More than that is a loop.
+// maxRollbacks is how many rollbacks may extend the deadline for adding a stream. An engine needs
+// at most one rollback for each entry of its failover log. If there are more, the engines are
+// looping, and the operation is left to time out.
 const maxRollbacks = 25
 
 // resetDeadline restarts an add's deadline.
@@ -686,8 +697,8 @@ func (m *consumerMachine) stateRequest(f mcbp.Frame, now time.Time) {
 	v.op.moved = now
 }
 
-// stateAnswer handles the consumer's answer to a SET_VBUCKET_STATE, which does not
-// repeat the state.
+// stateAnswer handles the consumer's reply to a SET_VBUCKET_STATE during a takeover. The reply
+// doesn't say which state was set, so that is taken from the request, which stateRequest recorded.
 func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 	op, ok := m.byStream[f.Opaque()]
 	if !ok || op.kind != opTakeover || !op.vb.known || op.vb.opaque != f.Opaque() || op.requested == mcbp.VBucketMissing {
@@ -708,9 +719,10 @@ func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 	m.advanceTakeover(op, now)
 }
 
-// advanceTakeover completes a takeover when its ADD_STREAM is answered and the consumer has
-// acknowledged the active state, in either order. A failed takeover lingers until its ADD_STREAM is
-// answered, because a stream that is being added cannot be cancelled.
+// advanceTakeover completes a takeover once the consumer has both answered the ADD_STREAM and
+// confirmed that its copy is active. These can happen in either order. A takeover that has failed
+// also keeps its vbucket busy until the ADD_STREAM is answered, because an ADD_STREAM can't be
+// cancelled.
 func (m *consumerMachine) advanceTakeover(op *streamOp, now time.Time) {
 	if op.addAnswered && (op.settled || op.active) {
 		m.setState(op.vb, streamNone)
@@ -725,7 +737,8 @@ func (m *consumerMachine) proceed(op *streamOp, err error, now time.Time) {
 	m.shutIfQuiet()
 }
 
-// finish settles an operation and frees its vbucket. The caller must start the next operation.
+// finish ends an operation and reports its result to its call, unless that was done earlier. The
+// vbucket is then free, and the caller must start its next queued operation.
 func (m *consumerMachine) finish(op *streamOp, err error) {
 	delete(m.pending, op)
 	m.unlist(op)
@@ -736,14 +749,16 @@ func (m *consumerMachine) finish(op *streamOp, err error) {
 	m.settle(op, err)
 }
 
-// unlist removes an operation from byStream.
+// unlist removes an operation from the byStream index, so that replies with its stream's opaque no
+// longer find it.
 func (m *consumerMachine) unlist(op *streamOp) {
 	if m.byStream[op.stream] == op {
 		delete(m.byStream, op.stream)
 	}
 }
 
-// settle reports an operation's result to its call. The operation may continue.
+// settle reports an operation's result to the call that requested it, and answers the call if this
+// was its last missing result. It doesn't end the operation; finish does that.
 func (m *consumerMachine) settle(op *streamOp, err error) {
 	if op.settled {
 		return
@@ -778,8 +793,8 @@ func (c *streamCall) fail(vb uint16, err error) {
 	}
 }
 
-// addDependent records that op's call needs the vbucket's stream to stay live until the call is
-// answered.
+// addDependent records that the call which requested op relies on this vbucket's stream. If the
+// stream ends while the call is still waiting for other vbuckets, the call fails for this one.
 func (v *vbucket) addDependent(op *streamOp) {
 	if !op.settled {
 		v.dependentCalls = append(v.dependentCalls, op.call)
@@ -787,7 +802,9 @@ func (v *vbucket) addDependent(op *streamOp) {
 	}
 }
 
-// failDependents fails the calls that need this stream, except the one that closed it.
+// failDependents is called when the vbucket's stream has ended. Unanswered calls that opened the
+// stream, or found it open, now fail for this vbucket. The call that closed the stream, if any, is
+// exempt.
 func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 	for _, call := range v.dependentCalls {
 		if call != closer {
@@ -796,10 +813,12 @@ func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 	}
 }
 
-// shut begins the planned stop. Live streams are closed at the consumer only: the producer may be
-// the reason for the stop, so the machine doesn't wait for the producer's answers, not even those
-// to earlier closes. A stream that is being added or taken over cannot be closed. If there is such
-// a stream, the stop completes at once, and closing the sockets ends the streams.
+// shut begins a planned stop of the connection. It fails all unanswered calls, and closes the live
+// streams at the consumer only. The producer may be the reason for the stop, so the machine waits
+// for no reply from it, not even to earlier CLOSE_STREAMs.
+//
+// A stream can't be closed while it is being added or taken over. If there is such a stream, the
+// stop completes at once, and all streams end when the sockets close.
 func (m *consumerMachine) shut(id callID, now time.Time) {
 	switch m.phase {
 	case phaseShut:
@@ -835,7 +854,8 @@ func (m *consumerMachine) closeAtConsumer(v *vbucket, now time.Time) {
 	op := &streamOp{kind: opClose, vb: v, call: &streamCall{}, settled: true, producerDone: true, began: now, moved: now}
 	opaque, ok := m.opaques.issue(sentRequest{op: op, opcode: mcbp.OpDCPCloseStream, role: RoleConsumer}, now)
 	if !ok {
-		// The socket is about to close, which ends the stream too.
+		// No opaque is free, so skip the CLOSE_STREAM. The socket is about to close, which ends the
+		// stream anyway.
 		return
 	}
 	op.consumerOpaque = opaque
@@ -845,7 +865,8 @@ func (m *consumerMachine) closeAtConsumer(v *vbucket, now time.Time) {
 	m.emit(RawInject{To: relay.Consumer, Frame: closeStreamFrame(v.vb, opaque)})
 }
 
-// leaveProducer treats the closes in progress as if the producer had answered them.
+// leaveProducer stops waiting for the producer during a planned stop. Every CLOSE_STREAM that the
+// producer has not answered yet is treated as answered.
 func (m *consumerMachine) leaveProducer(now time.Time) {
 	for _, v := range m.sortedVBuckets() {
 		if v.state != streamClosing || v.op.producerDone {
@@ -857,8 +878,8 @@ func (m *consumerMachine) leaveProducer(now time.Time) {
 	}
 }
 
-// failCalls fails every unanswered call with err. Requests that have already been sent
-// remain in flight.
+// failCalls fails every unanswered call with err, and discards the operations that have not been
+// sent yet. Operations that an engine has already received carry on, but nobody gets their results.
 func (m *consumerMachine) failCalls(err error) {
 	ids := slices.Sorted(maps.Keys(m.calls))
 	for _, v := range m.vbs {
@@ -898,18 +919,20 @@ func (m *consumerMachine) isAwaitingAnswer() bool {
 	return (len(m.pending) > 0 || len(m.waitingForOpaque) > 0) && m.phase != phaseCrashed
 }
 
-// sockets is the view of the relay that a tick needs.
+// sockets tells [consumerMachine.tick] about the traffic on the relay's sockets, so that it can
+// distinguish a slow operation from a stuck one.
 type sockets interface {
-	// progress returns a number that grows with the connection's CONTROL frames and the vbucket's
-	// stream frames.
+	// progress returns a counter that increases with every frame that the producer streams for the
+	// vbucket, and with every CONTROL frame on the connection.
 	progress(vb uint16) uint64
-	// hasUnwritten reports whether requests are still waiting to be written. Until they are, no
-	// answer is due.
+	// hasUnwritten reports whether some of our requests have not been written to that side's socket
+	// yet. The engine can't have answered those, so the time doesn't count towards a timeout.
 	hasUnwritten(side relay.Side) bool
 }
 
-// tick checks the deadlines. An operation that made no progress within its timeout crashes the
-// connection, because only reconnecting gets the engines back in step.
+// tick checks for operations that have made no progress within their timeout. If it finds one, it
+// crashes the connection: the two engines may now disagree about the stream, and only reconnecting
+// resets them.
 func (m *consumerMachine) tick(now time.Time, seen sockets) {
 	if m.phase == phaseCrashed {
 		return
@@ -946,9 +969,9 @@ func (m *consumerMachine) tick(now time.Time, seen sockets) {
 	}
 }
 
-// maxAddFactor caps the total duration of an accepted add at this multiple of its timeout. The cap
-// is needed because the stream's own frames count as progress, and under constant writes they never
-// stop.
+// maxAddFactor limits how long the consumer may take to answer an ADD_STREAM after the producer has
+// accepted the stream, as a multiple of Limits.Add. The ordinary timeout isn't enough, because
+// every frame of the stream restarts it, so under constant writes it would never expire.
 const maxAddFactor = 20
 
 func (m *consumerMachine) hasExpired(op *streamOp, now time.Time) bool {
@@ -1018,8 +1041,8 @@ func (m *consumerMachine) setState(v *vbucket, s streamState) {
 	v.forget()
 }
 
-// forget retires the stream's opaque. It is remembered for a while, so that late frames are not
-// taken for unknown ones.
+// forget moves the current stream's opaque to the list of previous ones. A late STREAM_END with
+// that opaque is then recognized as stale, rather than as unknown.
 func (v *vbucket) forget() {
 	if !v.known {
 		return
@@ -1059,7 +1082,8 @@ func (m *consumerMachine) pendingAdds() []uint16 {
 	return vbs
 }
 
-// watchedVBuckets returns the vbuckets whose frames count as progress, sorted.
+// watchedVBuckets returns, in sorted order, the vbuckets with an add or a takeover in progress. The
+// relay counts their frames, so that the operation doesn't time out while data is flowing.
 func (m *consumerMachine) watchedVBuckets() []uint16 {
 	vbs := make([]uint16, 0, len(m.pending))
 	for op := range m.pending {

@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// engines ends connections in the consumer's engine and looks for connections on other nodes. Its
-// methods block on the network, so the manager's process must not call them from its mailbox.
+// engines makes the manager's direct requests to KV engines, outside any replication. It closes DCP
+// connections on the manager's own node, the consumer, and queries other nodes. Its methods block
+// on the network, so the manager's process must not call them from a callback.
 type engines struct {
 	opts Options
 	log  *slog.Logger
@@ -57,8 +58,9 @@ func (e engines) nukeAll(ctx context.Context, keep []string) (ended int, err err
 	return ended, nil
 }
 
-// hasConnection reports whether node has a DCP connection with the given name. A node that doesn't
-// answer is probably restarting, so it is assumed that no other manager is competing for the name.
+// hasConnection reports whether a node has a DCP connection with the given name. It is used to find
+// out whether another manager has taken that name. If the node doesn't answer, the result is false,
+// because the node is probably just restarting.
 func (e engines) hasConnection(ctx context.Context, node, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
 	defer cancel()
@@ -69,8 +71,8 @@ func (e engines) hasConnection(ctx context.Context, node, name string) bool {
 	return slices.ContainsFunc(connections, func(d kv.DCPConnection) bool { return d.Name == name })
 }
 
-// admits asks node whether it accepts client traffic. A node that doesn't answer is probably
-// restarting.
+// admits reports whether a node accepts client traffic. If the node doesn't answer, the result is
+// false, because the node is probably restarting.
 func (e engines) admits(ctx context.Context, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
 	defer cancel()
@@ -107,16 +109,18 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// After expel has replaced the old connections, it polls the engine until none is left. If some
-	// are still there after expelPolls polls, it replaces them again. It doesn't do that at once,
-	// because the engine briefly lists our own replacements too, and they look like the old ones.
+	// expel closes connections by opening new ones with the same names, and then polls the engine
+	// until it lists no takeover under those names. If some remain after expelPolls polls, it closes
+	// them again. It doesn't do so at once, because the engine briefly lists the new connections too,
+	// and they look like the old ones. expelPause is the time between polls.
 	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )
 
-// expel ends the engine's streams to the given consumers, by opening new connections with the same
-// names. That closes the old connections, but the engine may keep listing them for minutes if their
-// peers don't read.
+// expel implements [Manager.Expel]. It closes this node's DCP connections to the given consumers,
+// by opening new connections with the same names. If a consumer isn't reading, the engine may go on
+// listing its closed connection for minutes. So expel only waits until no open connection to those
+// consumers has a takeover.
 func (e engines) expel(ctx context.Context, consumers []string) error {
 	client, err := e.connect(ctx, e.opts.Consumer)
 	if err != nil {
@@ -169,9 +173,9 @@ func (e engines) expel(ctx context.Context, consumers []string) error {
 	}
 }
 
-// replace opens a producer connection with the given name and closes it again. It avoids a consumer
-// connection, which would make the engine end streams while holding the lock on its list of
-// connections.
+// replace makes the engine close the DCP connection with the given name, by briefly opening another
+// one with that name. It opens a producer connection. With a consumer connection, the engine would
+// end the old streams while holding the lock on its list of connections.
 func (e engines) replace(ctx context.Context, name string) error {
 	endpoint, err := endpointOf(e.opts.Endpoints, e.opts.Consumer, e.opts.Limits)
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 
 // Errors to test for with errors.Is.
 var (
-	// ErrSuperseded is returned by calls of an older epoch once a newer epoch begins.
+	// ErrSuperseded is returned by calls that are still pending when [Manager.Prepare] begins a newer
+	// epoch.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
 	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was
 	// called, and by new calls until [Manager.Continue] is called.
@@ -79,9 +80,10 @@ func (e *OverloadedError) Error() string {
 	return fmt.Sprintf("too many %s, the limit is %d", e.What, e.Limit)
 }
 
-// UnfencedError means that a new epoch was refused because failed takeovers may still be running in
-// the consumer's engine: the connection could not be reopened to fence them. Until the connection
-// is reopened, nobody knows which node is active for these vbuckets.
+// UnfencedError means that [Manager.Prepare] could not make sure that failed takeovers have
+// stopped. It stops them by reopening the consumer's connection under the same name, and that
+// failed. The takeovers may still be running in the consumer's engine, so until the connection is
+// reopened, nobody knows which node has the active copies of these vbuckets.
 type UnfencedError struct {
 	VBs []uint16
 	Err error
@@ -237,8 +239,8 @@ type UnknownOpaque struct {
 	Opcode mcbp.Opcode
 	Opaque mcbp.Opaque
 	Role   string
-	// VBs are the vbuckets whose streams were being added, sorted. The answer names no vbucket, so
-	// any of them may be the culprit.
+	// VBs lists the vbuckets that had an unanswered ADD_STREAM, sorted. The unexpected reply contains
+	// no vbucket number, so it may concern any of them.
 	VBs []uint16
 }
 
@@ -288,9 +290,9 @@ type StreamStatusError struct {
 	// Privilege names the privilege that the manager's user lacks on that node. It is set only if
 	// the status is mcbp.StatusNoAccess and the privilege is known.
 	Privilege string
-	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node
-	// closed it, or the producer ended it. [Manager.Apply] then leaves the vbucket's desired
-	// producer unchanged, although the vbucket has no stream.
+	// Gone means that the stream has ended even though this node refused the CLOSE_STREAM. Either the
+	// node at the other end accepted its own CLOSE_STREAM, or the producer ended the stream. The
+	// close still counts as failed, so [Manager.Apply] keeps the vbucket's desired producer.
 	Gone bool
 }
 
@@ -354,9 +356,11 @@ func (e *ApplyError) Unwrap() []error {
 	return errs
 }
 
-// StaleEpoch means that a request was refused because it does not carry the current epoch. Current
-// is the highest epoch requested so far. Current is 0 if no epoch has been requested, or if the
-// request has the right epoch but Prepare has not succeeded for that epoch.
+// StaleEpoch means that a request was refused because its epoch, Got, is not the current one.
+// Current is the highest epoch passed to [Manager.Prepare] so far, or 0 if there is none.
+//
+// A request with the right epoch is also refused until Prepare has succeeded for that epoch.
+// Current is 0 in that case too.
 type StaleEpoch struct{ Got, Current uint64 }
 
 func (e *StaleEpoch) Error() string {

@@ -74,7 +74,9 @@ func commonPrefix(a, b string) int {
 	return n
 }
 
-// shortNode keeps the part of the name that differs from the other node's.
+// shortNode shortens a node's name to at most nodeNamePrefixLen bytes, for use in a connection
+// name. common is the length of the prefix that the producer's and the consumer's names share. As
+// much of that prefix is dropped as is needed to show the part in which they differ.
 func shortNode(name string, common int) string {
 	start := common
 	if len(name)-common < nodeNamePrefixLen {
@@ -109,13 +111,14 @@ type (
 		Link
 		Incarnation uint64
 		Reason      error
-		// VBs are the vbuckets named by the reason; it may be empty.
+		// VBs lists the vbuckets that Reason mentions, if any; see [NamedVBuckets].
 		VBs []uint16
 		At  time.Time
 	}
-	// ReplicationFenced is published when a replication's connections were closed in order to
-	// reopen the consumer connection. All its streams are gone; streams without an owner (see
-	// [Manager.Apply]) are restored automatically.
+	// ReplicationFenced is published when the manager has deliberately closed a replication's
+	// connections, so that it can end their streams by reconnecting under the same name (see
+	// [Manager.Fence]). All of the replication's streams are gone. The manager restores them, except
+	// those that an operation such as a move owns (see [Manager.Apply]).
 	ReplicationFenced struct {
 		Link
 		Incarnation uint64
@@ -135,8 +138,9 @@ type (
 		Reason mcbp.EndReason
 		At     time.Time
 	}
-	// StreamLost is published when a vbucket unexpectedly loses its stream while it has an owner
-	// (see [Manager.Apply]). The owner decides whether to reopen the stream.
+	// StreamLost is published when a stream ends unexpectedly while an operation, such as a move,
+	// owns its vbucket (see [Manager.Apply]). The manager doesn't reopen the stream; that is up to
+	// the operation, which Owner names.
 	StreamLost struct {
 		Link
 		VB    uint16
@@ -149,7 +153,7 @@ type (
 	StreamHeld struct {
 		Link
 		VB uint16
-		// Seqno is where the copy would be rolled back to.
+		// Seqno is the seqno to which the producer asked the copy to roll back.
 		Seqno uint64
 		At    time.Time
 	}

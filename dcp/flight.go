@@ -124,7 +124,8 @@ func (s *flightSlot) frame(side relay.Side, f mcbp.Frame) {
 	}
 }
 
-// hasWord reports whether a request's extras begin with flags or a reason.
+// hasWord reports whether the recorded opcode is one whose requests begin their extras with a
+// 32-bit number: the reason of a STREAM_END, or the flags of an ADD_STREAM or STREAM_REQ.
 func (s *flightSlot) hasWord() bool {
 	return s.opcode == mcbp.OpDCPStreamEnd || s.opcode == mcbp.OpDCPAddStream || s.opcode == mcbp.OpDCPStreamReq
 }

@@ -41,9 +41,12 @@ type Simulation struct {
 
 var _ actors.Resumer = (*Simulation)(nil)
 
-// step is a scheduled function or a resumed waiter that is ready to run. Scheduled functions are
-// identified by the order in which they were scheduled. Resumed waiters are identified by their
-// IDs, because they wake up in random order.
+// step is a goroutine that is waiting for its turn in the simulation. It is either about to run a
+// newly scheduled function, or about to continue after a wait.
+//
+// Steps are sorted by key before one is picked, so keys must be the same in every run. Scheduled
+// functions are numbered in order. A goroutine that has waited uses the ID that it passed to Resume
+// instead, because such goroutines wake up in random order.
 type step struct {
 	waited bool
 	key    uint64
@@ -121,8 +124,8 @@ func (s *Simulation) pick() (step, bool) {
 	return next, true
 }
 
-// Do runs f alongside the processes and returns when nothing can run any more; f must
-// have returned by then.
+// Do runs f in the simulation, taking turns with the processes, and returns when everything is idle
+// or blocked. It panics if f has not returned by then.
 func (s *Simulation) Do(f func()) {
 	done := false
 	s.Schedule(func() {

@@ -8,9 +8,11 @@ import (
 	"sync"
 )
 
-// GuardLog returns a logger that never panics, because those who report a crash must survive it.
-// If log's handler panics, the record is lost, and the panic is logged in its place. If that panics
-// too, the first such panic goes to standard error. A nil log discards everything.
+// GuardLog returns a logger that never panics, so that it is safe for reporting crashes. If the
+// underlying handler panics, the record is lost, and the panic is logged instead. If the handler
+// panics again while logging that, the panic is printed to standard error, but only the first time.
+//
+// If log is nil, the returned logger discards everything.
 func GuardLog(log *slog.Logger) *slog.Logger {
 	if log == nil {
 		return slog.New(slog.DiscardHandler)

@@ -10,8 +10,9 @@ import (
 	"sync/atomic"
 )
 
-// Panic is a recovered panic. It doesn't wrap its value: a call that panics with "not found" has
-// not answered "not found".
+// Panic is an error that holds a recovered panic. It deliberately has no Unwrap method: if a store
+// panics with a "not found" error, errors.Is must not mistake that for an ordinary "not found"
+// result.
 type Panic struct {
 	Value any
 	pcs   []uintptr
@@ -61,8 +62,9 @@ func (p *Panic) Stack() string {
 	}
 }
 
-// forwarded is the value with which Wait panics. Its text includes the stack, because if nobody
-// recovers it, the runtime only prints the stack of the goroutine that has waited.
+// forwarded is the value with which [Group.Wait] re-raises a worker's panic. Its message includes
+// the worker's stack, because for an unrecovered panic the runtime would only print the stack of
+// the goroutine that called Wait.
 type forwarded struct{ *Panic }
 
 func (f forwarded) Error() string { return f.Panic.Error() + "\n\n" + f.Stack() }

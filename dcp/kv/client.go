@@ -55,17 +55,19 @@ type Client struct {
 	send chan []byte
 	done chan struct{}
 	wg   task.Group
-	// redact removes secrets from the error that stopped the reader.
+	// redact removes login secrets from a read error. A peer may echo them, and the error for a
+	// malformed frame would then quote them.
 	redact func(error) error
 	// bucket is the bucket that was selected when connecting. [Client.DownloadSnapshot] uses it,
 	// along with engineTLS and noDownload.
 	bucket     string
 	engineTLS  TLSPaths
 	noDownload error
-	// transferred counts the bytes of requests and answers.
+	// transferred is the total size of the requests written and the replies read, in bytes.
 	transferred atomic.Uint64
-	// firstWaiting is the argument of [Client.HoldBack]. While firstWaiting is set, a call must
-	// hold sendLock to send.
+	// firstWaiting is the function that was passed to [Client.HoldBack], or nil. It finds the
+	// requests that may block inside the engine. If it is set, a call must acquire sendLock before it
+	// sends.
 	firstWaiting atomic.Pointer[func([]mcbp.Packet) int]
 	sendLock     chan struct{}
 
@@ -92,12 +94,14 @@ type call struct {
 	multi bool // STAT: many answers, the last one with an empty key
 	// first is the opaque of the first request. The remaining requests have consecutive opaques.
 	first uint32
-	// requests belong to the caller, so an abandoned call only keeps copies of their keys.
+	// requests is the caller's slice, which must not be used after the caller has given up. So when
+	// the call is abandoned, the requests' keys are copied to keys, and requests is cleared.
 	requests []mcbp.Packet
 	keys     []string
 
-	// Guarded by Client.mu. open is the number of requests whose last answer is missing. For a
-	// STAT, an element of answers may have several frames.
+	// The following fields are guarded by Client.mu. open is the number of requests that have not
+	// been completely answered. answers holds the replies that the caller has not read yet. For a
+	// STAT, one element may contain several consecutive frames.
 	open      int
 	answers   []mcbp.Frame
 	bytes     int
@@ -105,7 +109,9 @@ type call struct {
 	overrun   bool // there were too many answers; they are lost
 	// holdsSendLock means that the call keeps Client.sendLock until its last answer arrives.
 	holdsSendLock bool
-	// An abandoned call has settled, and lastOpaque is the client's latest opaque at that time.
+	// These two fields are set when the caller gives up on the call. settled is closed once the node
+	// has finished the call, or the connection has ended. lastOpaque is the last opaque that the
+	// client had issued, which tells us which calls began afterwards.
 	settled    chan struct{}
 	lastOpaque uint32
 
@@ -158,8 +164,9 @@ func (c *Client) Err() error {
 // It distinguishes a slow call from one that hangs.
 func (c *Client) Transferred() uint64 { return c.transferred.Load() }
 
-// Abandoned returns how many calls have returned early, and are still unanswered. The node may yet
-// execute them. It is 0 once the connection has ended. Since 1.0.
+// Abandoned returns the number of calls whose callers have given up, for example because their
+// context ended, and that the node has not answered yet. The node may still execute them. The
+// result is 0 once the connection has ended. Since 1.0.
 func (c *Client) Abandoned() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,8 +176,10 @@ func (c *Client) Abandoned() int {
 	return c.abandoned
 }
 
-// WaitingSince returns since when requests have been waiting without any answer, whether abandoned
-// or not. It returns the zero time if all are answered. Since 1.2.
+// WaitingSince returns the time since which the client has been waiting to hear from the node. That
+// is the time of the last reply, or the time at which the client last went from idle to having a
+// request outstanding, whichever is later. Requests whose callers have given up count as
+// outstanding. If none is outstanding, it returns the zero time. Since 1.2.
 func (c *Client) WaitingSince() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -183,16 +192,17 @@ func (c *Client) WaitingSince() time.Time {
 	return c.busySince
 }
 
-// HasAbandoned reports whether a call that [Client.Abandoned] counts has a request for key. Since
-// 1.1.
+// HasAbandoned reports whether an abandoned call, which the node may still execute, includes a
+// request for key. See [Client.Abandoned]. Since 1.1.
 func (c *Client) HasAbandoned(key string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err == nil && c.abandonedKeys[key] > 0
 }
 
-// Settled returns a channel that is closed when the node has finished all calls that have been
-// abandoned so far, or the connection has ended. It sends nothing. Since 1.2.
+// Settled returns a channel that is closed once the node has finished every call that has been
+// abandoned so far (see [Client.Abandoned]), or once the connection has ended. Settled makes no
+// request to the node. Since 1.2.
 func (c *Client) Settled() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -204,7 +214,8 @@ func (c *Client) Settled() <-chan struct{} {
 	return settled
 }
 
-// settleWhile settles the oldest abandoned calls while they are finished. The caller holds mu.
+// settleWhile goes through the abandoned calls, oldest first, and closes their settled channels. It
+// stops at the first call for which isFinished returns false. The caller holds mu.
 func (c *Client) settleWhile(isFinished func(*call) bool) {
 	for len(c.unsettled) > 0 && isFinished(c.unsettled[0]) {
 		close(c.unsettled[0].settled)
@@ -466,7 +477,8 @@ func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
 	return frames
 }
 
-// answer passes an answer to its call. further is the result of [furtherStats].
+// answer passes a reply from the node to the call that is waiting for it. For a STAT, the second
+// argument holds any following entries that were read along with it; see [furtherStats].
 func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	if !f.IsResponse() {
 		return &ProtocolError{Answer: f.String(), Why: "unexpected request from the node"}
@@ -521,8 +533,10 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	return nil
 }
 
-// settleUpTo settles the abandoned calls that are answered. A quiet command may never be, but it is
-// finished if the answered call began after it was abandoned. The caller holds mu.
+// settleUpTo is called when the node has answered a call, and marks abandoned calls as finished. An
+// abandoned call is finished once all its replies have arrived. A quiet command may never get a
+// reply, so a call also counts as finished once the node answers one that began after it was
+// abandoned. The caller holds mu.
 func (c *Client) settleUpTo(answered *call) {
 	c.settleWhile(func(old *call) bool { return old.open == 0 || int32(answered.first-old.lastOpaque) > 0 })
 }

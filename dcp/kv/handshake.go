@@ -97,8 +97,8 @@ func (h *handshake) step(ctx context.Context, name string, run func(context.Cont
 	return &ConnectError{Node: h.ep.Node, Addr: h.ep.Addr, Step: name, Err: err}
 }
 
-// interrupt ends a read or write in progress. Connections through proxies may not support
-// deadlines.
+// interrupt unblocks any read or write on conn by setting a deadline in the past. If that fails, as
+// it may for a connection through a proxy, it closes the connection.
 func interrupt(conn net.Conn) {
 	if err := task.Guard(nil, func() error { return conn.SetDeadline(time.Unix(1, 0)) }); err != nil {
 		Abort(conn)
@@ -205,7 +205,8 @@ func (h *handshake) answerTo(p *mcbp.Packet) (mcbp.Frame, error) {
 	if err != nil {
 		return nil, h.secrets.redact(err)
 	}
-	// Responses can only have another magic byte with features that are not requested here.
+	// The handshake requests no feature that enables the alternative response magic, so only the
+	// ordinary one is valid.
 	if f.Magic() != mcbp.MagicResponse || f.Opcode() != p.Opcode || f.Opaque() != p.Opaque {
 		return nil, &ProtocolError{Answer: f.String(), Why: fmt.Sprintf("no answer to %v opaque=%v", p.Opcode, p.Opaque)}
 	}
@@ -300,8 +301,8 @@ type DCPOpen struct {
 	// OnlyKeys is like WithoutValues, but the node doesn't even read the values from disk. It may
 	// then omit metadata, and send deletions as mutations. Since 1.0.
 	OnlyKeys bool
-	// RequireTraffic fails with mcbp.StatusTemporaryFailure unless the bucket's traffic is enabled.
-	// It needs the privilege SimpleStats.
+	// RequireTraffic makes opening the connection fail with mcbp.StatusTemporaryFailure if the bucket
+	// doesn't accept client traffic yet. The user needs the SimpleStats privilege for this check.
 	RequireTraffic bool
 }
 
@@ -379,8 +380,10 @@ func (h *handshake) openDCP(open DCPOpen) error {
 
 var errNoTraffic = &StatusError{Op: mcbp.OpDCPOpen, Status: mcbp.StatusTemporaryFailure, Message: "the bucket doesn't admit clients yet"}
 
-// checkBucket runs the BeforeDCP and RequireTraffic checks. It reads the statistics over the
-// connection being opened, so that they can't predate a restart or come from another engine.
+// checkBucket checks the bucket before a DCP connection is opened. It passes the bucket's UUID to
+// Endpoint.BeforeDCP, if set, and checks that traffic is enabled, if DCPOpen.RequireTraffic is set.
+// It reads the statistics over the very socket that will carry DCP, so they can't come from another
+// engine or from before a restart.
 func (h *handshake) checkBucket(open DCPOpen) error {
 	if h.ep.BeforeDCP != nil {
 		uuid, err := h.stat("uuid", "uuid")

@@ -6,17 +6,21 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// HoldBack makes the client send nothing but STAT after a request that may wait inside the engine,
-// such as a durable write, until that request is answered. firstWaiting must not be nil, and
-// returns the index of the first such request of a call, or -1. Since 1.0.
+// HoldBack stops the client from pipelining behind a request that may block inside the engine, such
+// as a durable write. Until that request is answered, the client sends nothing but STAT.
+// firstWaiting identifies such requests: given the requests of a call, it returns the index of the
+// first one that may block, or -1. It must not be nil. Since 1.0.
 //
-// Engine 7.6 stops reading a socket once a request is queued behind one that waits. So it misses a
-// reset, and executes the queued request later, which may undo a write on a newer connection.
+// This works around engine 7.6, which stops reading a socket once a request is queued behind a
+// blocked one. The engine then doesn't notice if the connection is reset, and executes the queued
+// request later. That may undo a write that the client has since made on a new connection.
 func (c *Client) HoldBack(firstWaiting func(requests []mcbp.Packet) int) {
 	c.firstWaiting.Store(&firstWaiting)
 }
 
-// doInParts is [Client.DoAll] in parts, each of which ends at a request that may wait.
+// doInParts implements [Client.DoAll] when [Client.HoldBack] is in use. It splits the requests
+// after each one that may block inside the engine, and waits for each part's replies before it
+// sends the next part.
 func (c *Client) doInParts(ctx context.Context, requests []mcbp.Packet, firstWaiting func([]mcbp.Packet) int) ([]mcbp.Frame, error) {
 	answers := make([]mcbp.Frame, 0, len(requests))
 	for size := 0; len(answers) < len(requests); {
@@ -44,8 +48,9 @@ func (c *Client) doInParts(ctx context.Context, requests []mcbp.Packet, firstWai
 	return answers, nil
 }
 
-// beginHoldingBack takes the send lock, and sends the requests. A call that may wait inside the
-// engine keeps the lock until it is answered, even if its caller abandons it.
+// beginHoldingBack sends requests while holding sendLock. If one of them may block inside the
+// engine, the lock stays held until the replies have arrived, even if the caller gives up. That
+// keeps other calls from queueing behind the blocked request.
 func (c *Client) beginHoldingBack(ctx context.Context, requests []mcbp.Packet, mayWait bool) (begun *call, err error) {
 	select {
 	case c.sendLock <- struct{}{}:

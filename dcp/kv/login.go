@@ -331,9 +331,9 @@ func (s secrets) in(header []byte) bool {
 				return true
 			}
 		}
-		// Also catch a header that starts with the password's last bytes, or ends with its first
-		// bytes. This check is skipped for the login messages, which may start like any other
-		// frame.
+		// An echoed password may also overlap the start or the end of the header by fewer than
+		// secretPiece bytes. Look for such short overlaps only for the password, because a login
+		// message may begin with the same bytes as any other frame.
 		for n := 1; i == 0 && n <= min(len(words), secretPiece-1); n++ {
 			if bytes.HasPrefix(header, words[len(words)-n:]) || bytes.HasSuffix(header, words[:n]) {
 				return true

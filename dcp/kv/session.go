@@ -16,7 +16,8 @@ import (
 const (
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 10 * time.Second
-	// maxAbsence replaces maxBackoff if the node may be back at any moment.
+	// maxAbsence is the upper limit, instead of maxBackoff, after a failure that is likely to be
+	// temporary; see [MayReturn].
 	maxAbsence = time.Second
 	// shortLife is the minimum lifetime of a connection. One that breaks sooner counts
 	// as a failed attempt.

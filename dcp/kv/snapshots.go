@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Engines 8.0 can copy a vbucket's file from each other. They call such a file a snapshot, on the
-// node that offers it and on the node that has downloaded it. These snapshots have nothing to do
-// with those of DCP.
+// Since version 8.0, an engine can download a vbucket's file from another engine. The file is
+// called a snapshot, both on the node that serves it and on the node that has downloaded it. These
+// file snapshots are unrelated to DCP snapshots.
 
 // SnapshotStatus is the state of a vbucket's file snapshot on a node.
 type SnapshotStatus string
@@ -95,7 +95,7 @@ func (c *Client) Snapshots(ctx context.Context) (map[uint16]Snapshot, error) {
 // place of a newer one.
 func (c *Client) ReleaseSnapshot(ctx context.Context, vb uint16) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpReleaseSnapshot, VBucket: vb})
-	// the second status means that the files were already gone
+	// The engine reports an internal error if the snapshot's files are already gone.
 	if errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInternalError) {
 		return nil
 	}

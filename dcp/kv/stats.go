@@ -94,8 +94,9 @@ func cutVBucket(key string) (vb uint16, name string, ok bool) {
 // VBucketInfo describes one copy of a vbucket.
 type VBucketInfo struct {
 	State mcbp.VBucketState
-	// Topology is from the last SET_VBUCKET: one or two chains of node names, "" for an undefined
-	// member; nil if none was sent.
+	// Topology is the replication topology that the last SET_VBUCKET carried, or nil if there was
+	// none. It consists of one or two chains of node names. An empty name is a position with no node
+	// assigned.
 	Topology [][]string
 	// HighSeqno is the newest seqno received.
 	HighSeqno uint64
@@ -103,9 +104,10 @@ type VBucketInfo struct {
 	// [Client.VBucketStates] sets it. A copy with a partial snapshot may lack documents that a
 	// complete copy has, even if the complete copy has a lower HighSeqno.
 	SnapshotEnd uint64
-	// CompleteSeqno is the seqno up to which the copy is known to be complete. It equals HighSeqno
-	// unless SnapshotEnd is set, or a snapshot began while the engine answered. Only
-	// [Client.VBucketStates] sets it.
+	// CompleteSeqno is the seqno up to which the copy is known to have every change. It normally
+	// equals HighSeqno. It may be lower if the copy has received only part of a snapshot (see
+	// SnapshotEnd), or if a new snapshot began to arrive while the engine was collecting the
+	// statistics. Only [Client.VBucketStates] sets it.
 	CompleteSeqno     uint64
 	PersistedSeqno    uint64
 	HighPreparedSeqno uint64
@@ -175,8 +177,9 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	for _, info := range read.all {
 		switch {
 		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
-			// The engine reads the snapshot's end before the high seqno, and changes from a later
-			// snapshot arrived between the two reads.
+			// The high seqno is past the snapshot's end. The engine reads the end first, so a later
+			// snapshot began to arrive between its two reads. Only the earlier snapshot is known to be
+			// complete.
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
 		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno
@@ -187,12 +190,18 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	return read.infos(), nil
 }
 
-// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not
-// report where the previous in-memory snapshot ended. However, a copy is known to be complete up to
-// the end of its last persisted snapshot, and up to the durable writes that it has acknowledged.
+// persistedSnapshot is the seqno range of the DCP snapshot that a copy last wrote to disk, in whole
+// or in part.
+//
+// It helps to work out how far a copy is complete while the copy is in the middle of a snapshot.
+// The exact answer is the end of the previous snapshot, which engines don't report. But the copy is
+// complete at least up to the last snapshot that is entirely on disk, and up to the last durable
+// write that it has acknowledged.
 type persistedSnapshot struct{ start, end uint64 }
 
-// complete returns the seqno up to which the copy on disk is complete.
+// complete returns the seqno up to which the copy on disk has every change, given the highest seqno
+// on disk. That is the snapshot's end if all of the snapshot has been written, and otherwise its
+// start.
 func (s persistedSnapshot) complete(persisted uint64) uint64 {
 	if persisted == s.end {
 		return s.end
@@ -347,8 +356,9 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	return info, err
 }
 
-// receivedSeqno reads the high seqno of vb from engines that don't report abs_high_seqno. In their
-// seqno stats, high_seqno is the end of the current snapshot instead.
+// receivedSeqno returns the highest seqno that a vbucket has received. It is the fallback for
+// engines whose seqno statistics lack abs_high_seqno. The high_seqno in those statistics is no
+// substitute, because it is the end of the current snapshot, which may not have arrived yet.
 func (c *Client) receivedSeqno(ctx context.Context, vb uint16) (uint64, error) {
 	group := "vbucket-durability-state " + strconv.Itoa(int(vb))
 	infos, err := c.vbucketInfos(ctx, group, vb)
@@ -432,10 +442,12 @@ func (c *Client) DCPConnections(ctx context.Context) ([]DCPConnection, error) {
 	return list, nil
 }
 
-// DCPTakeovers returns the takeovers in which this node is handing vbuckets of the selected bucket
-// to other nodes, as a map from connection name to vbuckets. It leaves out connections that the
-// node has decided to close. The exception is a closing connection that shares its name with
-// another connection, because their streams cannot be distinguished.
+// DCPTakeovers returns the vbuckets of the selected bucket that this node is handing over to other
+// nodes, keyed by the name of the DCP connection.
+//
+// Connections that the node is closing are left out. However, if an open connection has the same
+// name as a closing one, the result includes the takeovers of both, because the node's statistics
+// don't distinguish them.
 func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) {
 	open, takeovers := map[string]bool{}, map[string][]uint16{}
 	var unreadable error

@@ -124,7 +124,8 @@ type TLSFiles struct {
 	mu     sync.Mutex
 	config *tls.Config
 	good   tlsDigest // of the files that config was made from
-	// rejected is the logged reason why the current files are not in use; empty if they are.
+	// rejected is the error that was last logged about the files on disk, kept so that it isn't
+	// logged again. It is empty if the files are valid and in use.
 	rejected string
 }
 

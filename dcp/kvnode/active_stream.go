@@ -11,19 +11,22 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// activeStream sends the changes of a vbucket.
+// activeStream is the producer's side of a DCP stream: it sends the changes of one vbucket.
 //
-// The stream never misses a change: every change queues the vbucket's streams, and the pump clears
-// the queued flag before it looks for changes, so that any later change queues the stream again.
+// Every change to the vbucket puts the stream on its producer's ready list, unless the queued flag
+// shows that it is already there. The connection's writer goroutine clears the flag before it looks
+// for changes. A change that arrives any later therefore queues the stream again, and none is
+// missed.
 type activeStream struct {
 	p       *producer
 	vb      *vbucket
 	request mcbp.StreamRequest
 	opened  time.Time
-	// queued means that the stream is in the ready list.
+	// queued means that the stream is on its producer's list of streams that may have something to
+	// send.
 	queued atomic.Bool
-	// last is 0 while the stream is alive. Afterwards it records how the stream ends: either
-	// abandoned, or endBase plus the end reason.
+	// last is 0 until the stream is told to end. It is then set to endBase plus the reason to send in
+	// the STREAM_END, or to the constant abandoned if no STREAM_END is to be sent.
 	last atomic.Uint64
 	// sent is the newest seqno in the outbox.
 	sent     atomic.Uint64
@@ -37,16 +40,17 @@ type activeStream struct {
 	flatEvents bool
 	filter     *streamFilter
 
-	// The fields below are only used by the pump, the connection's writer goroutine. queue holds
-	// the unsent items of the current snapshot. captured is the highest seqno that has been queued
-	// so far. marked is the end seqno in the last snapshot marker that was sent.
+	// Only the connection's writer goroutine uses the fields below.
+	//
+	// queue holds the unsent items of the current snapshot. captured is the highest seqno that has
+	// been put in queue so far. marked is the end seqno of the last snapshot marker sent.
 	queue    []entry
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole is the seqno up to which the consumer's copy will be complete once it has received the
-	// items in queue. from is the seqno up to which it was complete before those items. The
-	// consumer is thus known to have the prepares up to from.
+	// whole and from track how far the consumer's copy is complete: up to from before it receives the
+	// items in queue, and up to whole afterwards. The consumer is known to have every prepare up to
+	// from, so those durable writes can be completed with a COMMIT rather than a full mutation.
 	whole, from uint64
 	markers     int
 }
@@ -56,8 +60,9 @@ const (
 	endBase   uint64 = 2
 )
 
-// newActiveStream returns a stream that is already marked as queued, so that it sends nothing until
-// the caller releases it. The caller holds the vbucket's lock.
+// newActiveStream creates a stream that sends nothing yet. Its queued flag is set although it is
+// not on the ready list, so notify has no effect. To start the stream, clear the flag and call
+// notify. The caller holds the vbucket's lock.
 func newActiveStream(p *producer, v *vbucket, r mcbp.StreamRequest, filter *streamFilter) *activeStream {
 	s := &activeStream{
 		p: p, vb: v, request: r, opened: time.Now(), captured: r.Start, whole: r.Start,
@@ -138,8 +143,9 @@ func (p *producer) fill() {
 	}
 }
 
-// advance sends one burst, and reports whether there may be more to send at once. Only the pump
-// calls it, while flow control allows sending.
+// advance gives the stream one turn to send, of about burstLimit bytes at most. It reports whether
+// the stream should get another turn without waiting for new changes. Only the connection's writer
+// goroutine calls it, and only while flow control allows sending.
 func (s *activeStream) advance() (again bool) {
 	if last := s.last.Load(); last != 0 {
 		s.finish(last)
@@ -159,10 +165,13 @@ func (s *activeStream) advance() (again bool) {
 	return true
 }
 
-// capture takes all items since the last capture as one snapshot, and sends its marker. The items
-// are captured atomically, so later changes to the documents don't affect the snapshot while it is
-// sent. A snapshot may extend beyond the stream's end seqno: if it were cut off at that seqno, it
-// would lack the documents that were written before the seqno and overwritten after it.
+// capture starts the next snapshot: it queues all changes since the previous one, and sends a
+// snapshot marker. It collects the items atomically, so later writes don't affect the snapshot
+// while it is being sent.
+//
+// The snapshot may extend beyond the stream's end seqno. Only the newest version of each document
+// is kept, so stopping at that seqno would omit documents that were written before it and
+// overwritten after it.
 func (s *activeStream) capture() bool {
 	if s.isDiskOnly() {
 		return s.captureDisk()
@@ -203,9 +212,9 @@ func (s *activeStream) capture() bool {
 		return false
 	}
 	s.buffer = s.queue
-	// A new marker is only needed for items beyond the end of the previous one. If this copy is a
-	// replica that is itself in the middle of receiving a snapshot, the marker announces the end of
-	// that snapshot rather than the high seqno, because later items may still belong to it.
+	// Send a marker unless the previous one already covers these items. That can happen if this copy
+	// is a replica that is still receiving a snapshot itself: the marker then announces the end of
+	// that snapshot, not the high seqno, so it also covers items that arrive later.
 	if newest := s.queue[len(s.queue)-1].seqno(); newest > s.marked {
 		end = min(end, max(s.request.End, high))
 		s.mark(mcbp.SnapshotMarker{
@@ -256,7 +265,8 @@ func (p *producer) marker(disk bool) mcbp.MarkerVersion {
 	return mcbp.MarkerV20
 }
 
-// sendItems encodes items until the burst is complete or flow control stops the stream.
+// sendItems moves queued items to the connection's output buffer. It stops when the queue is empty,
+// when it has written burstLimit bytes, or when the flow-control window is full.
 func (s *activeStream) sendItems() {
 	window, outstanding := s.p.window.Load(), s.p.outstanding.Load()
 	b := s.p.c.out.begin()
@@ -380,7 +390,8 @@ func (s *activeStream) handleCaughtUp() {
 	}
 }
 
-// finish sends the STREAM_END, unless the stream was abandoned, and forgets the stream.
+// finish sends the stream's STREAM_END and removes the stream from its producer. No STREAM_END is
+// sent for a stream that was ended with [activeStream.abandon].
 func (s *activeStream) finish(last uint64) {
 	s.queue, s.buffer = nil, nil
 	p := s.p
@@ -416,8 +427,8 @@ type streamOptions struct {
 	limited, scoped bool
 }
 
-// parseStreamOptions reads the value of a STREAM_REQ. Several streams for a vbucket are not
-// supported.
+// parseStreamOptions parses the JSON value of a STREAM_REQ. It rejects a stream ID, because this
+// node doesn't support several streams for one vbucket on a connection.
 func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	if len(value) == 0 {
 		return o, mcbp.StatusSuccess
@@ -592,8 +603,9 @@ func (b *backfill) countSent() {
 	}
 }
 
-// outOfMemory reports whether a stream that starts at seqno needs a backfill, because some of its
-// items are no longer in the in-memory checkpoints. The caller holds mu.
+// outOfMemory reports whether a stream that starts at seqno needs a backfill from disk, because
+// some of the changes it needs have left the in-memory checkpoints. It has nothing to do with the
+// memory quota. The caller holds mu.
 func (v *vbucket) outOfMemory(seqno uint64) bool {
 	limit := v.bucket.node.opts.CheckpointItems
 	return seqno < v.purged || (v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit)
@@ -623,7 +635,8 @@ const (
 	takeoverStreaming takeoverPhase = iota
 	// takeoverPending: the consumer was told to become pending and has not answered.
 	takeoverPending
-	// takeoverTail: this copy is dead, and the stream sends the last writes.
+	// takeoverTail: this copy is now in the dead state, so clients can't write to it. The stream
+	// sends the changes that remain.
 	takeoverTail
 	// takeoverActive: the consumer was told to become active and has not answered.
 	takeoverActive
@@ -663,9 +676,9 @@ func (t *takeover) step(s *activeStream) {
 	s.p.send(s.vb.id, mcbp.SetVBucketState{VBucket: s.vb.id, Opaque: s.request.Opaque, State: state}.Append(nil))
 }
 
-// blockWritesIfSlow makes the vbucket refuse clients' writes if the takeover stream s has been
-// trying to catch up for longer than [Options].TakeoverMaxTime, so that the takeover can finish.
-// The caller holds the vbucket's lock.
+// blockWritesIfSlow makes the vbucket refuse client writes once a takeover stream has been open for
+// longer than [Options].TakeoverMaxTime without catching up. Under constant writes, the takeover
+// might otherwise never finish. The caller holds the vbucket's lock.
 func (t *takeover) blockWritesIfSlow(s *activeStream) {
 	if s.isTakeover() && t.in(takeoverStreaming) && !s.vb.backup && !s.ending() &&
 		time.Since(s.opened) > s.p.c.node.opts.TakeoverMaxTime {
@@ -687,9 +700,10 @@ func (s *activeStream) handleMarkerAnswer(status mcbp.Status) {
 	s.notify()
 }
 
-// handleStateAnswer handles the answer to a SET_VBUCKET_STATE. Once the consumer is pending, this
-// copy becomes dead, without ending any stream. Once the consumer is active, the stream is done.
-// The caller holds the producer's lock.
+// handleStateAnswer advances a takeover when the consumer replies to a SET_VBUCKET_STATE. There are
+// two such replies. The first confirms that the consumer's copy is pending; our copy then changes
+// to the dead state, but its streams stay open. The second confirms that the consumer's copy is
+// active, which ends the takeover stream. The caller holds the producer's lock.
 func (s *activeStream) handleStateAnswer(status mcbp.Status) {
 	t, v := &s.takeover, s.vb
 	if !t.isWaiting() {

@@ -43,8 +43,9 @@ func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// configIn returns the configuration in request f. If f only names the version that the client
-// already has, the result contains just that version.
+// configIn parses the cluster configuration in a SET_CLUSTER_CONFIG or GET_CLUSTER_CONFIG request.
+// A GET only carries the epoch and revision that the client already has, so the result then has no
+// JSON.
 func configIn(f mcbp.Frame) *clusterConfig {
 	return &clusterConfig{
 		epoch:    int64(binary.BigEndian.Uint64(f.Extras())),
@@ -243,7 +244,9 @@ func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid 
 	return b.standalone, nil
 }
 
-// standaloneBucket returns a standalone bucket, which stays standalone until release is called.
+// standaloneBucket looks up a bucket that the node serves without a cluster manager, and locks it
+// so that no manager can take it over. The caller must call release to unlock it. If a manager
+// already uses the bucket, the error wraps [ErrManaged].
 func (n *Node) standaloneBucket(name string) (b *bucket, release func(), err error) {
 	if b = n.bucket(name); b == nil {
 		return nil, nil, fmt.Errorf("kvnode: bucket %q: %w", name, mcbp.StatusKeyNotFound)
@@ -316,18 +319,20 @@ func (b *bucket) fillStandalone() {
 	}
 }
 
-// markManaged ends standalone mode, because a manager is about to use the bucket. If the bucket has
-// never contained a document, its vbuckets are deleted, so that the manager sees an ordinary new
-// bucket. Any status but success means that the manager has to try again.
+// markManaged is called when a cluster manager is about to use the bucket. If the node has been
+// serving the bucket standalone, that ends for good. If such a bucket has never contained a
+// document, its vbuckets are deleted too, so that the manager sees an ordinary new bucket. On any
+// status other than success, the manager must retry.
 func (b *bucket) markManaged() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	return b.handOver()
 }
 
-// markPublished is like markManaged, for a manager that publishes the bucket's map. That manager is
-// then also responsible for admitting clients after a restart, once it has checked that no vbucket
-// has become active elsewhere.
+// markPublished is called when a cluster manager sets the bucket's cluster map. It ends standalone
+// mode as markManaged does. In addition, the bucket no longer enables client traffic by itself
+// after a restart. The manager does that, once it has checked that none of the vbuckets has become
+// active on another node.
 func (b *bucket) markPublished() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -367,10 +372,11 @@ func (b *bucket) markReplicated() mcbp.Status {
 	return b.endStandalone(false)
 }
 
-// offer is called when a cluster manager sends CREATE_BUCKET for this existing bucket. If the
-// bucket is standalone and has never contained a document, offer hands it to the manager as
-// [bucket.markManaged] does, and applies the given parameters. A bucket with documents is left
-// unchanged, because the manager asked for a new bucket and may not want them.
+// offer handles a cluster manager's CREATE_BUCKET for a bucket that already exists. If the node has
+// been serving the bucket standalone and it has never contained a document, it is as good as new.
+// In that case offer applies the request's parameters and hands the bucket to the manager, like
+// [bucket.markManaged]. A bucket with documents is left unchanged, because the manager asked for a
+// new bucket and may not want them.
 func (b *bucket) offer(given map[string]string) mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -408,8 +414,9 @@ func (b *bucket) endStandalone(cleared bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// clearUnused deletes all vbuckets unless one has ever had a document. Damaged vbuckets count as
-// having had documents. The caller holds admin.
+// clearUnused deletes all of the bucket's vbuckets if none of them has ever held a document, and
+// reports whether it did. A vbucket that is damaged on disk is assumed to have held documents. The
+// caller holds admin.
 func (b *bucket) clearUnused() bool {
 	used := func(v *vbucket) bool { return v.high > 0 || v.state != mcbp.VBucketActive }
 	for _, remove := range []bool{false, true} {

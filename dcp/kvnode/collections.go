@@ -172,7 +172,7 @@ type manifest struct {
 	scopes []scope
 	// text is the JSON that is sent to clients, with scopes and collections sorted by id.
 	text []byte
-	// open is the set of collections that a copy has once it has applied this manifest.
+	// open holds the same scopes and collections, in the form in which a vbucket tracks them.
 	open *collectionSet
 }
 
@@ -190,9 +190,11 @@ type collection struct {
 	metered bool
 }
 
-// maxTTL limits the expiry of a collection's documents. If the field set is false, the collection
-// has no limit of its own, and the bucket's applies. If set is true and seconds is 0, no limit
-// applies, not even the bucket's.
+// maxTTL is a collection's limit on the lifetime of its documents. There are three cases:
+//
+//   - set is false: the bucket's limit applies.
+//   - set is true and seconds is 0: there is no limit, even if the bucket has one.
+//   - Otherwise, the limit is the given number of seconds.
 type maxTTL struct {
 	set     bool
 	seconds uint32
@@ -214,7 +216,7 @@ var firstManifest = func() *manifest {
 	return m
 }()
 
-// The manifest as JSON. Numbers are hexadecimal text.
+// These types mirror the JSON form of a collections manifest. The UIDs are hexadecimal strings.
 type (
 	manifestJSON struct {
 		Scopes []scopeJSON `json:"scopes"`
@@ -394,9 +396,12 @@ func (s *scope) collectionNamed(name string) (*collection, mcbp.Status) {
 	return &s.collections[at], mcbp.StatusSuccess
 }
 
-// collectionSet is the set of scopes and collections in one copy of a vbucket. A new manifest is
-// applied as a series of events, which are ordered with the document changes, so that every replica
-// has the collections that its documents need. A set is immutable, so vbucket copies can share it.
+// collectionSet holds the scopes and collections that currently exist in one copy of a vbucket. It
+// is immutable, so copies can share it.
+//
+// Each copy has its own set because it may lag behind the bucket's manifest. A new manifest is
+// applied as a series of events, which are replicated in order with the documents. That way a
+// replica always has the collections that its documents need.
 type collectionSet struct {
 	// uid is the uid of the manifest that the set follows.
 	uid uint64
@@ -519,15 +524,16 @@ func (t maxTTL) limit(expiry uint32, now time.Time) uint32 {
 // keys that no client can use. An event's value is the FlatBuffers table that engines store and
 // stream.
 
-// eventPrefix is the collection id of events.
+// eventPrefix is the first byte of the key under which a collection event is stored. It is a
+// reserved collection id, so no document's key starts with it.
 const eventPrefix = 1
 
 // isEvent reports whether a key is that of an event.
 func isEvent(key string) bool { return key != "" && key[0] == eventPrefix }
 
-// The key of an event consists of eventPrefix, one of these constants, and the id of the scope or
-// collection. A drop event thus overwrites the create event, while an event that changes settings
-// does not.
+// A collection event is stored under a key made of eventPrefix, one of these bytes, and the id of
+// the scope or collection. Creating and dropping use the same byte, so a drop event overwrites the
+// create event. A change of settings has its own byte, and leaves the create event in place.
 const (
 	scopeEvent      = 's'
 	collectionBegun = 'c'
@@ -601,8 +607,10 @@ func (e *collectionEvent) message(flat bool) mcbp.SystemEvent {
 	return m
 }
 
-// A FlatBuffers table has a vtable with the offsets of its fields. Our fields always have the same
-// offsets, and the vtable says which of them an event has.
+// These constants give the layout of the FlatBuffers that we write for collection events. flatList
+// and flatTable are the offsets of the vtable and of the table in the buffer. The others are the
+// offsets of fields within the table, and flatEnd is its size. All kinds of event share this
+// layout; only the vtable, which lists the fields that are present, differs.
 const (
 	flatList   = 4
 	flatTable  = 20
@@ -615,7 +623,8 @@ const (
 	flatEnd    = 32
 )
 
-// flatFields returns the offsets of an event's fields in the order of their numbers.
+// flatFields returns the vtable entries for a kind of event: the offset of each of its fields
+// within the table, ordered by FlatBuffers field number.
 func flatFields(kind mcbp.EventID) []uint16 {
 	switch kind {
 	case mcbp.EventScopeCreate:
@@ -704,7 +713,8 @@ func (r *flatReader) bytes(at, n int64) []byte {
 
 func (r *flatReader) word(at int64) int64 { return int64(binary.LittleEndian.Uint32(r.bytes(at, 4))) }
 
-// field is the offset of a field, or 0 if the table does not have it.
+// field looks up a field number in the table's vtable. It returns the field's offset in the buffer,
+// or 0 if the field is absent.
 func (r *flatReader) field(number int) int64 {
 	entry := int64(4 + 2*number)
 	if entry+2 > int64(binary.LittleEndian.Uint16(r.bytes(r.list, 2))) {
@@ -717,8 +727,8 @@ func (r *flatReader) field(number int) int64 {
 	return r.table + at
 }
 
-// open returns the copy's scopes and collections. Any goroutine may call it; the set is only
-// replaced while mu is held.
+// open returns the scopes and collections that currently exist in this copy of the vbucket. It
+// needs no lock. The result stays current for as long as the caller holds mu.
 func (v *vbucket) open() *collectionSet {
 	if s := v.collections.Load(); s != nil {
 		return s

@@ -13,8 +13,8 @@ import (
 // isConfigOnly reports whether b only has a map. b may be nil.
 func (b *bucket) isConfigOnly() bool { return b != nil && len(b.vbs) == 0 }
 
-// storeConfig sets a bucket's map, and returns the bucket and its previous map. An empty name
-// stands for the configuration of connections without a bucket.
+// storeConfig sets the cluster map of the named bucket, and returns the bucket and its previous
+// map. If the name is empty, it sets the map for connections that have not selected a bucket.
 func (n *Node) storeConfig(name string, config *clusterConfig) (b *bucket, old *clusterConfig, status mcbp.Status) {
 	if name == "" {
 		return nil, n.config.Swap(config), mcbp.StatusSuccess
@@ -38,8 +38,9 @@ func (n *Node) storeConfig(name string, config *clusterConfig) (b *bucket, old *
 // a real engine supports.
 const maxConfigOnly = 100
 
-// promoteConfigOnly gives b the map and the connections of its config-only predecessor, if it has
-// one. The caller holds mu.
+// promoteConfigOnly is called for a newly created bucket. If the node had a config-only bucket of
+// that name, a placeholder that holds nothing but a cluster map, the new bucket replaces it and
+// inherits its map and its connections. The caller holds mu.
 func (n *Node) promoteConfigOnly(b *bucket) {
 	old := n.configOnly[b.name]
 	if old == nil {
