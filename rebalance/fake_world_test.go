@@ -535,6 +535,10 @@ func (k *fakeKV) DeleteBucket(ctx context.Context, _ string) error {
 	return nil
 }
 
+func (k *fakeKV) CloseBucket(ctx context.Context, name string) error {
+	return k.DeleteBucket(ctx, name)
+}
+
 func (k *fakeKV) SetQuota(_ context.Context, bytes int64) error {
 	if err := k.selectError(); err != nil {
 		return err

@@ -194,10 +194,20 @@ func (c *Client) SetParam(ctx context.Context, key, value string) error {
 // on disk; to remove the files too, delete the vbuckets first. If there is no such bucket, the
 // error is a [StatusError] with mcbp.StatusKeyNotFound.
 func (c *Client) DeleteBucket(ctx context.Context, name string) error {
-	p := &mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(name), Value: []byte(`{"force":true}`)}
+	return c.deleteBucket(ctx, name, true)
+}
+
+// CloseBucket is like [Client.DeleteBucket], but the engine first writes everything to disk. If the
+// bucket is created again, it has all its vbuckets and documents, as after a clean restart.
+func (c *Client) CloseBucket(ctx context.Context, name string) error {
+	return c.deleteBucket(ctx, name, false)
+}
+
+func (c *Client) deleteBucket(ctx context.Context, name string, force bool) error {
+	p := &mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(name), Value: fmt.Appendf(nil, `{"force":%t}`, force)}
 	_, err := c.request(ctx, p)
 	if errors.Is(err, mcbp.StatusInvalid) { // engines 7.2 know only the older form
-		p.Value = []byte("force=true")
+		p.Value = fmt.Appendf(nil, "force=%t", force)
 		_, err = c.request(ctx, p)
 	}
 	return err

@@ -268,8 +268,9 @@ func (b *bucket) handleConsumersChanged() {
 }
 
 // shut deletes the bucket: its connections close without a STREAM_END, and its documents are
-// deleted from memory and disk. Any error comes from the disk.
-func (b *bucket) shut() error {
+// deleted from memory and disk. If isGraceful is set, the bucket's file is brought up to date and
+// kept instead, as on a real engine. Any error comes from the disk.
+func (b *bucket) shut(isGraceful bool) (err error) {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
@@ -277,7 +278,11 @@ func (b *bucket) shut() error {
 		c.end().shut()
 		c.close()
 	}
-	err := b.removeFile()
+	if isGraceful {
+		err = b.closeFile(true)
+	} else {
+		err = b.removeFile()
+	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	for i := range b.vbs {

@@ -284,7 +284,9 @@ func (n *Node) selectBucket(c *conn, name string) bool {
 
 // deleteBucket deletes the named bucket and closes every connection that has selected it. The
 // exception is asking, the requesting connection, which stays open with no bucket selected.
-func (n *Node) deleteBucket(name string, asking *conn) mcbp.Status {
+//
+// A graceful deletion only unloads the bucket: see [bucket.shut].
+func (n *Node) deleteBucket(name string, isGraceful bool, asking *conn) mcbp.Status {
 	if !n.reserveBucketName(name) {
 		return mcbp.StatusTemporaryFailure
 	}
@@ -309,7 +311,7 @@ func (n *Node) deleteBucket(name string, asking *conn) mcbp.Status {
 	if b == nil {
 		return mcbp.StatusKeyNotFound
 	}
-	err := b.shut()
+	err := b.shut(isGraceful)
 	for _, c := range selected {
 		c.close()
 	}

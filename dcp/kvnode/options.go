@@ -248,14 +248,19 @@ func (v Version) noSuchConnection() string {
 	return v.choose("does_not_exist", "connection_does_not_exist")
 }
 
-// isValidDeleteValue reports whether value is a valid body for DELETE_BUCKET in this engine
-// version. The body holds a "force" option, which tells an engine not to wait for the bucket's
-// clients. This node never waits, so it only checks the syntax.
-func (v Version) isValidDeleteValue(value []byte) bool {
-	if v == Version72 {
-		return len(value) == 0 || string(value) == "force=true" || string(value) == "force=false"
+// parseDeleteValue parses the body of DELETE_BUCKET, whose syntax depends on the engine version. It
+// reports whether the body explicitly turns the option "force" off, and whether it is valid.
+func (v Version) parseDeleteValue(value []byte) (isGraceful, isValid bool) {
+	switch {
+	case len(value) == 0:
+		return false, true
+	case v == Version72:
+		isGraceful = string(value) == "force=false"
+		return isGraceful, isGraceful || string(value) == "force=true"
 	}
-	return len(value) == 0 || json.Unmarshal(value, &struct{ Force bool }{}) == nil
+	options := struct{ Force bool }{Force: true}
+	err := json.Unmarshal(value, &options)
+	return !options.Force, err == nil
 }
 
 // scramIterations returns the number of iterations for deriving keys from a password. The number

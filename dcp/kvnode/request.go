@@ -188,10 +188,11 @@ func (c *conn) listBuckets(f mcbp.Frame) *mcbp.Packet {
 }
 
 func (c *conn) deleteBucket(f mcbp.Frame) *mcbp.Packet {
-	if !c.node.opts.Version.isValidDeleteValue(f.Value()) {
+	isGraceful, isValid := c.node.opts.Version.parseDeleteValue(f.Value())
+	if !isValid {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
-	return c.answer(f, c.node.deleteBucket(string(f.Key()), c))
+	return c.answer(f, c.node.deleteBucket(string(f.Key()), isGraceful, c))
 }
 
 // errorMap answers GET_ERROR_MAP with an error map in a version that the client supports. There is

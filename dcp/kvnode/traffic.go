@@ -20,8 +20,8 @@ func (b *bucket) isDegraded() bool { return !b.traffic.Load() }
 
 func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
 
-// keepsFile reports whether DELETE_BUCKET should only unload the bucket, and leave its file on
-// disk. Real engines always leave the files, but this node normally deletes the file.
+// keepsFile reports whether a forced DELETE_BUCKET should only unload the bucket, and leave its
+// file on disk. Real engines always leave the files, but this node normally deletes the file.
 //
 // The exception is a bucket whose warm-up failed to write its vbuckets' states to disk. Such a
 // bucket refuses ENABLE_TRAFFIC until it has been unloaded and loaded again, so its file must

@@ -281,11 +281,11 @@ func TestUUIDsFitInFortyEightBits(t *testing.T) {
 func TestBucketCreationAndDeletionAreSerialised(t *testing.T) {
 	n, _ := startInside(t, mcbp.VBucketActive)
 	require.True(t, n.reserveBucketName("b"))
-	assert.Equal(t, mcbp.StatusTemporaryFailure, n.deleteBucket("b", nil))
+	assert.Equal(t, mcbp.StatusTemporaryFailure, n.deleteBucket("b", false, nil))
 	require.ErrorIs(t, n.CreateBucket("b", 4), mcbp.StatusTemporaryFailure)
 	require.NoError(t, n.CreateBucket("another", 4))
 	n.unmanage("b")
-	assert.Equal(t, mcbp.StatusSuccess, n.deleteBucket("b", nil))
+	assert.Equal(t, mcbp.StatusSuccess, n.deleteBucket("b", false, nil))
 	require.NoError(t, n.CreateBucket("b", 4))
 }
 

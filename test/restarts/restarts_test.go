@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -207,6 +208,25 @@ func TestANodeThatWasDownDuringAFlushRaisesNoAlarm(t *testing.T) {
 		require.NoError(t, err)
 		c.settle()
 		c.start(active)
+		c.settle()
+		c.requireHealthy()
+	})
+}
+
+// The restarted engine has no bucket, so the manager loads the bucket to empty it, and unloads it
+// again. Clients have written to other vbuckets by then, so a copy that went missing would be a loss.
+func TestALateFlushLeavesEmptyCopiesRatherThanNone(t *testing.T) {
+	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
+		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, Replicas: 1}))
+		down := slices.DeleteFunc([]string{"n0", "n1", "n2"}, c.chain().Contains)[0] // vb 0 stays writable
+		c.stop(down)
+		c.settle()
+		_, err := c.manager.FlushBucket(t.Context(), "b", rebalance.DiscardDocuments())
+		require.NoError(t, err)
+		c.settle()
+		c.write("new", 1)
+		c.settle()
+		c.start(down)
 		c.settle()
 		c.requireHealthy()
 	})

@@ -174,7 +174,13 @@ func (c Erase) Do(ctx context.Context, at Engine) (result Erased, err error) {
 	if err != nil {
 		return result, err
 	}
-	if err = server.DeleteBucket(ctx, c.Bucket); errors.Is(err, mcbp.StatusKeyNotFound) {
+	remove := server.DeleteBucket
+	if !c.Deleted && result.Copies > 0 {
+		// The new, empty copies must reach the disk. If they were missing when the bucket is next
+		// loaded, the manager would report their vbuckets as lost.
+		remove = server.CloseBucket
+	}
+	if err = remove(ctx, c.Bucket); errors.Is(err, mcbp.StatusKeyNotFound) {
 		err = nil
 	}
 	return result, err

@@ -28,8 +28,9 @@ type KV interface {
 	Stats(ctx context.Context, group string, each func(key, value string)) error
 	FailoverLog(ctx context.Context, vb uint16) ([]kv.FailoverEntry, error)
 	CreateBucket(ctx context.Context, name, config string) error
-	// DeleteBucket and SetQuota are as in [kv.Client].
+	// DeleteBucket, CloseBucket and SetQuota are as in [kv.Client].
 	DeleteBucket(ctx context.Context, name string) error
+	CloseBucket(ctx context.Context, name string) error
 	SetQuota(ctx context.Context, bytes int64) error
 	// BucketState returns the state of any bucket: a kv.Bucket constant, [MapOnly], or "" if the
 	// node does not have it.
@@ -157,6 +158,11 @@ func (s sessionKV) CreateBucket(ctx context.Context, name, config string) error 
 func (s sessionKV) DeleteBucket(ctx context.Context, name string) error {
 	s.owner.loaded.Delete(bucketOn{s.node, name})
 	return s.do(ctx, func(c *kv.Client) error { return c.DeleteBucket(ctx, name) })
+}
+
+func (s sessionKV) CloseBucket(ctx context.Context, name string) error {
+	s.owner.loaded.Delete(bucketOn{s.node, name})
+	return s.do(ctx, func(c *kv.Client) error { return c.CloseBucket(ctx, name) })
 }
 
 func (s sessionKV) SetQuota(ctx context.Context, bytes int64) error {
