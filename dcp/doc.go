@@ -25,8 +25,9 @@
 // answers "ok" although the stream is dead. Tests refer to these rules by number:
 //
 //  1. An ADD_STREAM ends in one of two ways: its answer arrives, or the connection breaks. A
-//     deadline in [Limits] guarantees one of them. Once the producer has accepted the stream, its
-//     frames no longer count as progress, and the answer is due within 20 times Limits.Add.
+//     deadline in [Limits] guarantees one of them. Each frame of the stream restarts that deadline.
+//     But once the producer has accepted the stream, the answer is due within 20 times Limits.Add,
+//     however many frames arrive.
 //  2. Once the ADD_STREAM has been answered, a STREAM_END simply ends the stream, and [StreamEnded]
 //     is published. If the call that asked for the stream hasn't returned yet, it fails with
 //     [StreamEndedError].

@@ -49,8 +49,8 @@ type AnotherEngineError = cluster.AnotherEngineError
 // closing each other's replications. See [cluster.AnotherManagerError].
 type AnotherManagerError = cluster.AnotherManagerError
 
-// Audit is one entry of the audit log: it describes a command to change something, after that
-// command has been carried out or refused. See [cluster.Audit].
+// Audit records an administrative command after it has been carried out or refused. See
+// [cluster.Audit].
 type Audit = cluster.Audit
 
 // AutoFailover is the state of automatic failover: its settings, and the current decision about the
@@ -131,6 +131,10 @@ type BucketStateError = cluster.BucketStateError
 // bucket's map. See [cluster.BucketTakenError].
 type BucketTakenError = cluster.BucketTakenError
 
+// CancelledErasure describes a flush or deletion of a bucket that some nodes had not confirmed,
+// and that the manager has given up. See [cluster.CancelledErasure].
+type CancelledErasure = cluster.CancelledErasure
+
 // ChainChanged is published when a vbucket's chain changes in the current map. See
 // [cluster.ChainChanged].
 type ChainChanged = cluster.ChainChanged
@@ -145,11 +149,11 @@ type Collection = cluster.Collection
 // [cluster.CollectionChange].
 type CollectionChange = cluster.CollectionChange
 
-// Compaction says when nodes compact vbucket files. See [cluster.Compaction].
+// Compaction says when the manager has nodes compact their vbucket files. See [cluster.Compaction].
 type Compaction = cluster.Compaction
 
-// Comparison is the state of the background comparison of a bucket's copies: see
-// [Config].VerifyInterval. See [cluster.Comparison].
+// Comparison is the state of the periodic background check that compares a bucket's copies with
+// each other: see [Config].VerifyInterval. See [cluster.Comparison].
 type Comparison = cluster.Comparison
 
 // Conflict means that no copy of a vbucket has all its data, so that making any of them active
@@ -159,8 +163,8 @@ type Conflict = cluster.Conflict
 // ConflictingCopy is one side of a [Conflict]. See [cluster.ConflictingCopy].
 type ConflictingCopy = cluster.ConflictingCopy
 
-// ContestedMember is a member that the manager leaves unchanged until a conflict over its KV engine
-// is resolved. See [cluster.ContestedMember].
+// ContestedMember is a member that the manager won't touch, because there is a conflict over its KV
+// engine. See [cluster.ContestedMember].
 type ContestedMember = cluster.ContestedMember
 
 // CopyChoice names the copies to keep, for [Cluster.KeepCopy]. See [cluster.CopyChoice].
@@ -186,8 +190,8 @@ type DifferingCopies = cluster.DifferingCopies
 // has. See [cluster.DivergedCopies].
 type DivergedCopies = cluster.DivergedCopies
 
-// DivergedCopy is a copy of a vbucket that is not in the vbucket's chain and has changes that the
-// active lacks. See [cluster.DivergedCopy].
+// DivergedCopy is a copy of a vbucket that has changes that the active lacks, and is no longer in
+// the vbucket's chain. See [cluster.DivergedCopy].
 type DivergedCopy = cluster.DivergedCopy
 
 // Divergence lists diverged copies of one bucket, sorted by vbucket. See [cluster.Divergence].
@@ -201,8 +205,8 @@ type DocumentsLostError = cluster.DocumentsLostError
 // time. See [cluster.Erasing].
 type Erasing = cluster.Erasing
 
-// EstimateError means that a move has failed because it can't tell how far its backfill has got.
-// See [cluster.EstimateError].
+// EstimateError means that a move failed because it couldn't track its backfill. See
+// [cluster.EstimateError].
 type EstimateError = cluster.EstimateError
 
 // Eviction is a bucket's eviction policy: it decides what engines remove from memory when a bucket
@@ -243,8 +247,8 @@ type FindingCode = cluster.FindingCode
 // FullNodesError means that a failover of working nodes was refused. See [cluster.FullNodesError].
 type FullNodesError = cluster.FullNodesError
 
-// HalfBuilt means that the only copies left of a vbucket were still receiving their first snapshot.
-// See [cluster.HalfBuilt].
+// HalfBuilt means that every remaining copy of a vbucket is incomplete, because it never finished
+// receiving its first DCP snapshot. See [cluster.HalfBuilt].
 type HalfBuilt = cluster.HalfBuilt
 
 // HealthProblem is something that keeps a cluster from being [Healthy]. See
@@ -287,7 +291,8 @@ type JanitorReport = cluster.JanitorReport
 // JanitorStarted is published when the janitor starts a run. See [cluster.JanitorStarted].
 type JanitorStarted = cluster.JanitorStarted
 
-// KeptPromotion is a request to make diverged copies active. See [cluster.KeptPromotion].
+// KeptPromotion is a request to make one node's diverged copies active. See
+// [cluster.KeptPromotion].
 type KeptPromotion = cluster.KeptPromotion
 
 // Knowledge says whether the numbers in an [Amount] come from a complete count, a partial count,
@@ -305,8 +310,7 @@ type Lifetime = cluster.Lifetime
 // LoggedEvent is an entry of a cluster's event log. See [cluster.LoggedEvent].
 type LoggedEvent = cluster.LoggedEvent
 
-// LostVBuckets means that a rebalance has refused to move a bucket, because it would have to
-// recreate lost vbuckets as empty ones. See [cluster.LostVBuckets].
+// LostVBuckets means that a rebalance refused to move a bucket. See [cluster.LostVBuckets].
 type LostVBuckets = cluster.LostVBuckets
 
 // Maintenance is a maintenance window: a period in which the manager takes no automatic action.
@@ -320,8 +324,8 @@ type MaintenanceEnded = cluster.MaintenanceEnded
 // manager starts during one. See [cluster.MaintenanceStarted].
 type MaintenanceStarted = cluster.MaintenanceStarted
 
-// Management configures the manager's HTTP port for SDK clients, which cluster maps list as "mgmt".
-// See [cluster.Management].
+// Management configures the HTTP port that the manager serves for SDK clients, known as "mgmt" in
+// cluster maps. See [cluster.Management].
 type Management = cluster.Management
 
 // ManagementError means that a [Management] cannot be used. See [cluster.ManagementError].
@@ -361,16 +365,16 @@ type MovesAborted = cluster.MovesAborted
 // without losing data. See [cluster.NoActive].
 type NoActive = cluster.NoActive
 
-// NoConflictError means that a request to resolve a conflict was refused: either there is no
-// conflict, or the chosen node has none of the conflicting copies. See [cluster.NoConflictError].
+// NoConflictError means that a request to choose between conflicting copies of a vbucket was
+// refused. See [cluster.NoConflictError].
 type NoConflictError = cluster.NoConflictError
 
 // NoData means that a vbucket is lost: its chain is empty, and none of the bucket's current nodes
 // has its data. See [cluster.NoData].
 type NoData = cluster.NoData
 
-// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which
-// the node has no diverged copy. See [cluster.NoKeptCopyError].
+// NoKeptCopyError means that a [KeptPromotion] found nothing to promote. See
+// [cluster.NoKeptCopyError].
 type NoKeptCopyError = cluster.NoKeptCopyError
 
 // NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for
@@ -558,12 +562,12 @@ type StepTimeout = cluster.StepTimeout
 // See [cluster.StepUnanswered].
 type StepUnanswered = cluster.StepUnanswered
 
-// StillReplicating means that a copy was not promoted because its stream from a failed-over node
-// could not be ended, so the copy may still change. See [cluster.StillReplicating].
+// StillReplicating means that a failover did not promote a replica, because it couldn't close the
+// replica's DCP stream from the failed-over node. See [cluster.StillReplicating].
 type StillReplicating = cluster.StillReplicating
 
-// StillServing means that a failover was refused, with nothing changed, because some of the nodes
-// still serve clients and cannot be told to stop. See [cluster.StillServing].
+// StillServing means that a failover was refused, because some of the nodes to be failed over are
+// still serving clients, and the manager can't make them stop. See [cluster.StillServing].
 type StillServing = cluster.StillServing
 
 // StoppedByFailover is the cause in the report of a rebalance that was stopped to make way for a
@@ -593,12 +597,12 @@ type TargetReset = cluster.TargetReset
 // is working towards. See [cluster.TargetSet].
 type TargetSet = cluster.TargetSet
 
-// TwoNamesError means that one KV engine is a member of the cluster under several names. See
-// [cluster.TwoNamesError].
+// TwoNamesError means that several members of the cluster have turned out to be the same KV engine.
+// See [cluster.TwoNamesError].
 type TwoNamesError = cluster.TwoNamesError
 
-// UnknownVBucket means that it is not known which copy of a vbucket will end up active. See
-// [cluster.UnknownVBucket].
+// UnknownVBucket means that the manager can't tell which copy of a vbucket will end up active.
+// See [cluster.UnknownVBucket].
 type UnknownVBucket = cluster.UnknownVBucket
 
 // UnmetError means that a wait has ended before its conditions held. See [cluster.UnmetError].

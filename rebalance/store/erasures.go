@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"reflect"
 	"slices"
 	"time"
 )
@@ -14,9 +15,9 @@ import (
 
 const (
 	erasuresKey = "erasures"
-	// droppedErasuresKey lists the unfinished flushes and bucket deletions that [Restore] found in a
-	// backup, and cancelled: see [Erasure]. They are never carried out, and are only kept until a
-	// manager has reported them. Releases before 1.3 ignore the key.
+	// droppedErasuresKey lists the flushes and bucket deletions that were cancelled because the store
+	// may be outdated: see [Erasure]. They are never carried out, and are only kept to inform the
+	// operator. Releases before 1.3 ignore the key.
 	droppedErasuresKey = "dropped-erasures"
 )
 
@@ -32,7 +33,7 @@ const (
 //     keeps them if the nodes' maps show that the store is up to date.
 //
 // A node that has really missed a dropped erasure keeps its documents. So the manager logs every
-// erasure that is dropped.
+// erasure that is dropped, and shows it in the cluster's status.
 //
 // One risk remains if the older store was put in place without Restore, for example by copying its
 // file. The manager can then only tell that the store is outdated because the nodes have a newer
@@ -53,6 +54,9 @@ type Erasure struct {
 	// added both fields, and older programs drop them.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
+	// Dropped is only used in the list of dropped erasures. It is when a manager logged that the
+	// erasure was dropped, or zero if none has done so yet.
+	Dropped time.Time `json:"dropped,omitzero"`
 }
 
 type erasuresDocument struct {
@@ -99,32 +103,37 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 	}
 }
 
-// ReportDroppedErasures tells the caller about the unfinished flushes and bucket deletions that
-// [Restore] found in a backup, and cancelled: see [Erasure]. It calls the given function for each
-// of them. It then deletes the list, so that they aren't reported again.
-func (b *Buckets) ReportDroppedErasures(ctx context.Context, report func(Erasure)) error {
-	var dropped []Erasure
-	revision, err := readJSON(ctx, b.store, droppedErasuresKey, &dropped)
-	if err != nil || revision == 0 {
-		return err
+// ChangeDroppedErasures replaces the list of dropped erasures (see [Erasure]) with the result of
+// edit, and returns the new list. It only writes to the store if the list has changed. If the
+// stored list is changed concurrently, edit is called again.
+func (b *Buckets) ChangeDroppedErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
+	for {
+		var before []Erasure
+		revision, err := readJSON(ctx, b.store, droppedErasuresKey, &before)
+		if err != nil {
+			return nil, err
+		}
+		after := edit(slices.Clone(before))
+		if reflect.DeepEqual(before, after) {
+			return after, nil
+		}
+		if err := writeJSON(ctx, b.store, droppedErasuresKey, after, revision); !errors.Is(err, ErrConflict) {
+			return after, err
+		}
 	}
-	for _, erasure := range dropped {
-		report(erasure)
-	}
-	return b.store.Delete(ctx, droppedErasuresKey, revision)
 }
 
 // droppedErasures lists the unfinished flushes and bucket deletions that a restore from this backup
-// cancels. It includes any that an earlier restore has cancelled, but that haven't been reported
-// yet. The result is the JSON to store under droppedErasuresKey, or nil if the list is empty.
+// cancels. It includes those that the backup already lists as dropped. The result is the JSON to
+// store under droppedErasuresKey, or nil if the list is empty.
 func droppedErasures(ctx context.Context, backup Store) ([]byte, error) {
-	var unreported []Erasure
-	if _, err := readJSON(ctx, backup, droppedErasuresKey, &unreported); err != nil {
+	var dropped []Erasure
+	if _, err := readJSON(ctx, backup, droppedErasuresKey, &dropped); err != nil {
 		return nil, err
 	}
 	var pending erasuresDocument
-	if _, err := readJSON(ctx, backup, erasuresKey, &pending); err != nil || len(unreported)+len(pending.Erasures) == 0 {
+	if _, err := readJSON(ctx, backup, erasuresKey, &pending); err != nil || len(dropped)+len(pending.Erasures) == 0 {
 		return nil, err
 	}
-	return json.Marshal(append(unreported, pending.Erasures...))
+	return json.Marshal(append(dropped, pending.Erasures...))
 }

@@ -89,6 +89,31 @@ func TestTheAdoptionOfTheFlushedBucketErasesNothing(t *testing.T) {
 	}, currentStore)
 }
 
+func TestACancelledFlushIsListedUntilItIsRepeated(t *testing.T) {
+	onRoutes(t, false, func(t *testing.T, r *rewound) {
+		r.missFlush()
+		r.adoptWithoutN2("orders")
+		r.restartManager()
+		r.reconnect()
+		assert.Equal(t, []string{"orders on n2"}, r.cancelledErasures())
+
+		_, err := r.Cluster.FlushBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
+		require.NoError(t, err)
+		assert.Empty(t, r.cancelledErasures())
+		r.restartManager()
+		assert.Empty(t, r.cancelledErasures())
+	}, currentStore)
+}
+
+func (r *rewound) cancelledErasures() (all []string) {
+	status, err := r.Cluster.Status(r.Ctx)
+	require.NoError(r.T, err)
+	for _, e := range status.CancelledErasures {
+		all = append(all, e.Bucket+" on "+strings.Join(e.Nodes, ", "))
+	}
+	return all
+}
+
 func TestAMissedFlushThatWasCompletedSinceIsNotRepeated(t *testing.T) {
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.missFlush()
@@ -102,6 +127,7 @@ func TestAMissedFlushThatWasCompletedSinceIsNotRepeated(t *testing.T) {
 		assert.Equal(t, 1, log.count("erasure_not_resumed"))
 		r.restartManager()
 		assert.Equal(t, 1, log.count("erasure_not_resumed"))
+		assert.Equal(t, []string{"orders on n2"}, r.cancelledErasures())
 	}, adoptions, confirmations, map[string]route{"superseding and adopted": {supersedes: true, isAdopted: true}})
 }
 

@@ -45,11 +45,12 @@ type Options struct {
 // they must not be used. Its methods may be called from any goroutine.
 type Eraser struct {
 	Options
-	// writing serialises updates of the list of pending erasures in the store. mu guards the
-	// in-memory copy of that list, which is the field below it.
+	// writing serialises updates of the stored lists of pending and dropped erasures. mu guards the
+	// in-memory copies of those lists, which are the fields below it.
 	writing sync.Mutex
 	mu      sync.Mutex
 	left    []store.Erasure
+	dropped []store.Erasure
 }
 
 // New returns an eraser without erasures. Call [Eraser.Load] first.
@@ -64,7 +65,7 @@ func (e *Eraser) Load(ctx context.Context) error {
 		return err
 	}
 	e.cache(left)
-	return e.Buckets.ReportDroppedErasures(ctx, e.logDropped)
+	return e.changeDropped(ctx, slices.Clone)
 }
 
 func (e *Eraser) cache(left []store.Erasure) {
@@ -86,7 +87,14 @@ func (e *Eraser) Left() []store.Erasure {
 
 // Begin stores an erasure. After that it will be completed, by this manager or the next.
 func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
-	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) })
+	if err := e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) }); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(e.Dropped(), func(x store.Erasure) bool { return x.Bucket == erasure.Bucket }) {
+		return nil
+	}
+	// The new erasure also removes whatever a dropped one has left behind.
+	return e.changeDropped(ctx, func(dropped []store.Erasure) []store.Erasure { return withoutBucket(dropped, erasure.Bucket) })
 }
 
 // Flushed must be called before a flush is reported as done. The caller lists the nodes that may be
@@ -106,31 +114,6 @@ func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) 
 		}
 		return left
 	})
-}
-
-// Forget drops a bucket's outstanding erasures. It is for a store that is an older copy: the nodes
-// may have completed the erasures since the copy was made, and repeating them would delete new
-// documents. Forget may be called before [Eraser.Load].
-func (e *Eraser) Forget(ctx context.Context, bucket string) error {
-	isOfBucket := func(x store.Erasure) bool { return x.Bucket == bucket }
-	stored, err := e.Buckets.Erasures(ctx)
-	if err != nil || !slices.ContainsFunc(stored, isOfBucket) {
-		return err
-	}
-	for _, erasure := range stored {
-		if isOfBucket(erasure) {
-			e.logDropped(erasure)
-		}
-	}
-	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return slices.DeleteFunc(left, isOfBucket) })
-}
-
-// logDropped logs that a flush or deletion of a bucket has been given up before all nodes had
-// carried it out. It uses the error level for two reasons. The documents that should have been
-// erased may come back unless an operator acts. And if a bucket is adopted while no manager is
-// running, only errors are shown.
-func (e *Eraser) logDropped(erasure store.Erasure) {
-	e.Log.With("part", "eraser", "bucket", erasure.Bucket).Error("erasure_not_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
 
 // withErasure adds a flush or a deletion to the list of pending erasures, and avoids duplicate

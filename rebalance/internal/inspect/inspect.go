@@ -77,6 +77,8 @@ type Parts struct {
 	Differences func(config cluster.BucketConfig, servers []string) []cluster.HealthProblem
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure
+	// DroppedErasures are the flushes and deletions that were recently cancelled.
+	DroppedErasures func() []store.Erasure
 
 	Orchestrator interface {
 		HasAddedBack(ctx context.Context, doc store.BucketDoc) bool

@@ -72,7 +72,7 @@ func (c *Console) Status(whole client.Status) {
 	c.findings(trouble.Restoring(s.Restoring))
 	c.findings(trouble.Backups(s.Buckets, time.Now()))
 	c.findings(trouble.Comparisons(s.Buckets))
-	c.findings(trouble.Erasing(s.Erasing))
+	c.findings(trouble.Erasing(s))
 	c.findings(trouble.Saved(s.Saved))
 	c.Deleted(s.Deleted)
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])

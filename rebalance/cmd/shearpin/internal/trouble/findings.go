@@ -188,20 +188,32 @@ func heldFindings(b cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// Erasing reports the nodes that still hold documents of a flushed or deleted bucket.
-func Erasing(all []cluster.Erasing) (found []Finding) {
-	for _, e := range all {
-		what := "documents from before the flush"
-		if e.Deleted {
-			what = "copies of this deleted bucket"
+// Erasing reports the nodes that still hold documents of a flushed or deleted bucket, or may do so
+// because the flush or deletion was cancelled.
+func Erasing(s cluster.Status) (found []Finding) {
+	for _, e := range s.Erasing {
+		outlook := "they will be deleted when the node returns"
+		if slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Name == e.Bucket && b.Hold != "" }) {
+			outlook = "the bucket is held, so they are only deleted if the nodes confirm that the store is up to date"
 		}
-		found = append(found, findingf(Note, "%s: %s still has %s; they will be deleted when the node returns",
-			e.Bucket, strings.Join(e.Nodes, ", "), what))
+		found = append(found, findingf(Note, "%s: %s still has %s; %s", e.Bucket, strings.Join(e.Nodes, ", "), unerased(e.Deleted), outlook))
 		if len(e.Serving) > 0 {
 			found = append(found, findingf(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
 		}
 	}
+	for _, e := range s.CancelledErasures {
+		found = append(found, findingf(Note,
+			"%s: %s may still have %s, and the manager won't delete them. It gave up at %s, because its store may have been outdated",
+			e.Bucket, advice.And(e.Nodes), unerased(e.Deleted), Stamp(e.At)))
+	}
 	return found
+}
+
+func unerased(isDeleted bool) string {
+	if isDeleted {
+		return "copies of this deleted bucket"
+	}
+	return "documents from before the flush"
 }
 
 // Unflushed returns the warning for nodes that were unreachable when a bucket was flushed, and may
