@@ -129,9 +129,9 @@ func stop(ctx context.Context, from, to *PID, reason error) error {
 		reason = Normal
 	}
 	_, err := newCall(from, to, nil).exchange(ctx, ours, &stopOrder{reason})
-	// The stop succeeded if the process exited with the requested reason. errors.Is alone can't tell:
-	// if we asked for Shutdown and Terminate panicked with Shutdown, it matches, yet the process has
-	// crashed.
+	// The stop succeeded if the process exited with the requested reason. errors.Is alone can't
+	// tell: if we asked for Shutdown and Terminate panicked with Shutdown, it matches, yet the
+	// process has crashed.
 	if actual := to.Reason(); err != NoProcess && errors.Is(actual, reason) && (IsNormal(actual) || !IsNormal(reason)) {
 		return nil
 	}
@@ -257,9 +257,9 @@ type request struct {
 	call
 	atOwner node[resource]
 	pending *Pending // if nil, tag and timer are used
-	// respond is set if the request came from a Proto.Actor actor, and sends that actor the outcome.
-	// It is called with locks held. It is a pointer because [Pending] contains a request, and a plain
-	// func field would make Pending incomparable.
+	// respond is set if the request came from a Proto.Actor actor, and sends that actor the
+	// outcome. It is called with locks held. It is a pointer because [Pending] contains a request,
+	// and a plain func field would make Pending incomparable.
 	respond *func(value any, err error)
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set

@@ -27,14 +27,14 @@ type PID struct {
 	// by any goroutine.
 	foreign *actorProcess
 
-	// impl and context may only be used by the goroutine that runs the callbacks. The exception is a
-	// process that dies while no callback is running: the goroutine that completes its exit then
+	// impl and context may only be used by the goroutine that runs the callbacks. The exception is
+	// a process that dies while no callback is running: the goroutine that completes its exit then
 	// releases their contents.
 	impl    Process
 	context Context
 
-	// state holds the flags running, dead, lingering, trapping and halting. Once the process is dead,
-	// only the goroutine that runs its callbacks may change them.
+	// state holds the flags running, dead, lingering, trapping and halting. Once the process is
+	// dead, only the goroutine that runs its callbacks may change them.
 	state atomic.Uint32
 
 	// mu is the first lock that exit takes. The process also holds it for each send, so a send

@@ -237,8 +237,8 @@ func (a alias) current() actor.Process {
 		}
 	}
 	// No process of this system has the name, but a newer system may have registered it since. An
-	// actor.PID caches its registry lookup, so messages for the new process can still arrive at this
-	// alias. Forward them to the current entry in the registry.
+	// actor.PID caches its registry lookup, so messages for the new process can still arrive at
+	// this alias. Forward them to the current entry in the registry.
 	if successor, found := a.actors.ProcessRegistry.GetLocal(a.sys.prefix + a.name); found && successor != actor.Process(a) {
 		return successor
 	}

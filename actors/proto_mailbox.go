@@ -75,9 +75,9 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 	returned := false
 	defer func() {
-		// System messages include the continuations of ReenterAfter, which may still owe the response
-		// to a request. If one panics, save its request from the context, so that handleCrash can
-		// answer it with the exit reason.
+		// System messages include the continuations of ReenterAfter, which may still owe the
+		// response to a request. If one panics, save its request from the context, so that
+		// handleCrash can answer it with the exit reason.
 		if !returned && m.context.Sender() != nil {
 			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
 		}

@@ -293,8 +293,8 @@ type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
 	// key identifies the actor's journal, and stays the same across restarts. It is the actor's ID
-	// with the generated prefix replaced by the name of the process, such as "name" or "name/child".
-	// The actor would have this ID if it had been spawned without a supervisor.
+	// with the generated prefix replaced by the name of the process, such as "name" or
+	// "name/child". The actor would have this ID if it had been spawned without a supervisor.
 	key string
 	// process is the actor's entry in Proto.Actor's registry. After a restart, the new process uses
 	// it to stop this actor.
@@ -309,10 +309,10 @@ type journalWriter struct {
 	// claim is the actor's permission to use its journal, or nil if it has none. Revoking a claim
 	// doesn't clear this field; the actor finds out when it begins its next callback.
 	claim *journalClaim
-	// finished means that the actor has received Stopped, or has crashed while handling Stopping. Any
-	// callback may now be its last, so a claim on the journal that it kept between callbacks might
-	// never be released. A finished actor therefore takes a new claim for each callback, and releases
-	// it when the callback returns.
+	// finished means that the actor has received Stopped, or has crashed while handling Stopping.
+	// Any callback may now be its last, so a claim on the journal that it kept between callbacks
+	// might never be released. A finished actor therefore takes a new claim for each callback, and
+	// releases it when the callback returns.
 	finished bool
 }
 

@@ -202,8 +202,8 @@ func (p *PID) leave() {
 			continue
 		}
 		if old&lingering != 0 {
-			// markDead adds this callback to the lingering count while it holds p.mu. Taking the lock
-			// here ensures that the decrement below comes after that increment.
+			// markDead adds this callback to the lingering count while it holds p.mu. Taking the
+			// lock here ensures that the decrement below comes after that increment.
 			p.mu.Lock()
 			p.forget()
 			p.mu.Unlock()

@@ -60,8 +60,8 @@ type System struct {
 
 	lastID atomic.Uint64
 
-	// mu guards the fields below. Code that holds it may send a message, which takes the locks of an
-	// inbox and of the dispatcher. It must not take any other lock.
+	// mu guards the fields below. Code that holds it may send a message, which takes the locks of
+	// an inbox and of the dispatcher. It must not take any other lock.
 	mu        sync.Mutex
 	names     map[string]*PID
 	processes list[*PID]
@@ -81,9 +81,9 @@ func NewSystem(o Options) *System {
 		prefix:     o.NamePrefix,
 		names:      make(map[string]*PID),
 		emptied:    make(chan struct{}),
-		// Proto.Actor's lock-free mailbox allocates for every message, but holds no memory when it is
-		// empty. That suits us, because we only send wake-ups through it. The ring-buffer mailbox would
-		// account for a quarter of an idle process's memory.
+		// Proto.Actor's lock-free mailbox allocates for every message, but holds no memory when it
+		// is empty. That suits us, because we only send wake-ups through it. The ring-buffer
+		// mailbox would account for a quarter of an idle process's memory.
 		mailbox: actor.UnboundedLockfree(),
 	}
 	if s.clock == nil {
@@ -149,8 +149,8 @@ func (s *System) Whereis(name string) *PID {
 	defer s.mu.Unlock()
 	holder := s.names[name]
 	if !holder.Alive() {
-		// A process is marked dead just before its name is freed, and others may already have seen it
-		// die.
+		// A process is marked dead just before its name is freed, and others may already have seen
+		// it die.
 		return nil
 	}
 	return holder

@@ -128,8 +128,8 @@ type streamCall struct {
 	id   callID
 	open int
 	errs map[uint16]error
-	// added lists the vbuckets whose streams this call opened or found already open. If one of those
-	// streams ends before the call is answered, the call fails for that vbucket.
+	// added lists the vbuckets whose streams this call opened or found already open. If one of
+	// those streams ends before the call is answered, the call fails for that vbucket.
 	added []*vbucket
 }
 
@@ -146,8 +146,8 @@ const (
 	opAdd opKind = iota
 	opClose
 	opTakeover
-	// opResume adds a stream, but doesn't let the consumer's copy roll back. If the producer asks for
-	// a rollback, the operation fails with [RollbackRefused] and the copy keeps its data. It is
+	// opResume adds a stream, but doesn't let the consumer's copy roll back. If the producer asks
+	// for a rollback, the operation fails with [RollbackRefused] and the copy keeps its data. It is
 	// queued as an opAdd with the keep field set.
 	opResume
 	// opResumeTakeover is an opTakeover that, like opResume, doesn't let the consumer's copy roll
@@ -165,8 +165,9 @@ type streamOp struct {
 	kind opKind
 	vb   *vbucket
 	call *streamCall
-	// settled means that the operation's result has been reported to its call. That can happen before
-	// the operation is over, for example when it has failed but still awaits an engine's reply.
+	// settled means that the operation's result has been reported to its call. That can happen
+	// before the operation is over, for example when it has failed but still awaits an engine's
+	// reply.
 	settled bool
 
 	// The following fields are used by adds and takeovers.
@@ -488,9 +489,9 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	op := v.op
 	switch {
 	case op.active:
-		// The consumer is already active, so the takeover has succeeded and its stream is expected to
-		// end. If the consumer hasn't answered the ADD_STREAM yet, the operation completes when it
-		// does.
+		// The consumer is already active, so the takeover has succeeded and its stream is expected
+		// to end. If the consumer hasn't answered the ADD_STREAM yet, the operation completes when
+		// it does.
 		v.forget()
 	case !op.addAnswered:
 		m.crash(&UnexpectedStreamEnd{VB: v.vb, AddOpaque: op.addOpaque, StreamOpaque: opaque, Reason: reason})
@@ -544,8 +545,8 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 			Op: mcbp.OpDCPAddStream, VB: op.vb.vb, Role: RoleConsumer, Status: f.Status(), Privilege: mcbp.MissingPrivilege(f),
 		}
 		if op.denied && f.Status() == mcbp.StatusNoAccess {
-			// The producer denied the STREAM_REQ, and the consumer is passing that on. A STREAM_REQ needs
-			// only one privilege, so we know which one is missing.
+			// The producer denied the STREAM_REQ, and the consumer is passing that on. A STREAM_REQ
+			// needs only one privilege, so we know which one is missing.
 			err.Role, err.Privilege = RoleProducer, privilegeToStream
 		}
 		m.setState(op.vb, streamNone)

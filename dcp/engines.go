@@ -110,9 +110,9 @@ const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
 	// expel closes connections by opening new ones with the same names, and then polls the engine
-	// until it lists no takeover under those names. If some remain after expelPolls polls, it closes
-	// them again. It doesn't do so at once, because the engine briefly lists the new connections too,
-	// and they look like the old ones. expelPause is the time between polls.
+	// until it lists no takeover under those names. If some remain after expelPolls polls, it
+	// closes them again. It doesn't do so at once, because the engine briefly lists the new
+	// connections too, and they look like the old ones. expelPause is the time between polls.
 	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )

@@ -12,8 +12,8 @@ import (
 
 // Errors to test for with errors.Is.
 var (
-	// ErrSuperseded is returned by calls that are still pending when [Manager.Prepare] begins a newer
-	// epoch.
+	// ErrSuperseded is returned by calls that are still pending when [Manager.Prepare] begins a
+	// newer epoch.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
 	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was
 	// called, and by new calls until [Manager.Continue] is called.
@@ -239,8 +239,8 @@ type UnknownOpaque struct {
 	Opcode mcbp.Opcode
 	Opaque mcbp.Opaque
 	Role   string
-	// VBs lists the vbuckets that had an unanswered ADD_STREAM, sorted. The unexpected reply contains
-	// no vbucket number, so it may concern any of them.
+	// VBs lists the vbuckets that had an unanswered ADD_STREAM, sorted. The unexpected reply
+	// contains no vbucket number, so it may concern any of them.
 	VBs []uint16
 }
 
@@ -290,9 +290,9 @@ type StreamStatusError struct {
 	// Privilege names the privilege that the manager's user lacks on that node. It is set only if
 	// the status is mcbp.StatusNoAccess and the privilege is known.
 	Privilege string
-	// Gone means that the stream has ended even though this node refused the CLOSE_STREAM. Either the
-	// node at the other end accepted its own CLOSE_STREAM, or the producer ended the stream. The
-	// close still counts as failed, so [Manager.Apply] keeps the vbucket's desired producer.
+	// Gone means that the stream has ended even though this node refused the CLOSE_STREAM. Either
+	// the node at the other end accepted its own CLOSE_STREAM, or the producer ended the stream.
+	// The close still counts as failed, so [Manager.Apply] keeps the vbucket's desired producer.
 	Gone bool
 }
 

@@ -95,8 +95,8 @@ func (m *Manager) spec() supervisor.Spec {
 	return supervisor.Spec{
 		Name:     "replications of " + name,
 		Strategy: supervisor.OneForAll,
-		// All replications go down with the manager process, so tolerate a few crashes before giving
-		// up.
+		// All replications go down with the manager process, so tolerate a few crashes before
+		// giving up.
 		Intensity: connRestarts,
 		Period:    connRestartPeriod,
 		Log:       m.opts.Log,

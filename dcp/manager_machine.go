@@ -38,12 +38,13 @@ type managerMachine struct {
 	// has closed is not listed.
 	lost         map[uint16]*replica
 	replications map[replicationKey]*replicationState
-	// calls holds the requests that await a reply. Calls of Prepare and Shut are tracked separately.
+	// calls holds the requests that await a reply. Calls of Prepare and Shut are tracked
+	// separately.
 	calls    map[callID]struct{}
 	prepares []*prepare
-	// unfenced and staleConnections track what could still change a vbucket's state behind our back,
-	// and must be ended before Prepare succeeds: takeovers that failed but may still be running, and
-	// connections that an earlier manager left open.
+	// unfenced and staleConnections track what could still change a vbucket's state behind our
+	// back, and must be ended before Prepare succeeds: takeovers that failed but may still be
+	// running, and connections that an earlier manager left open.
 	unfenced         map[replicationKey]*unfencedTakeovers
 	staleConnections staleConnections
 	// batches gathers the stream operations that result from the current event, so that each
@@ -271,12 +272,12 @@ func (m *managerMachine) replicationOf(key replicationKey) Replication {
 type replica struct {
 	vb uint16
 	// desired is the node from which the vbucket should be replicated, or "" for none. owner names
-	// the operation, such as a move, that asked for the stream and has not called Release yet. While
-	// there is an owner, the manager doesn't reopen a lost stream.
+	// the operation, such as a move, that asked for the stream and has not called Release yet.
+	// While there is an owner, the manager doesn't reopen a lost stream.
 	desired, owner string
 	epoch          uint64
-	// These fields describe the open stream: whether there is one (has), which replication carries it
-	// (on), and when it was opened (since).
+	// These fields describe the open stream: whether there is one (has), which replication carries
+	// it (on), and when it was opened (since).
 	on    replicationKey
 	has   bool
 	since time.Time
@@ -286,8 +287,8 @@ type replica struct {
 	// restored. The vbucket is quarantined until notBefore.
 	failures  int
 	notBefore time.Time
-	// unavailable means that the last attempt to reopen the stream failed with NOT_MY_VBUCKET: a copy
-	// is dead or missing, and the stream did no harm to the connection.
+	// unavailable means that the last attempt to reopen the stream failed with NOT_MY_VBUCKET: a
+	// copy is dead or missing, and the stream did no harm to the connection.
 	unavailable bool
 	// The engine may refuse to add the stream because it already has one, although none of our
 	// replications carries it. The field exists records when that first happened. The field blocked
@@ -297,8 +298,8 @@ type replica struct {
 	// The manager doesn't let a copy roll back when it reopens a stream on its own. The field held
 	// records such a refused rollback, and keeps the stream closed until a caller asks for it.
 	//
-	// The field compared allows the rollback. Want sets it, because its caller has compared the copy
-	// with the producer's. It is cleared when the connection to the producer is lost.
+	// The field compared allows the rollback. Want sets it, because its caller has compared the
+	// copy with the producer's. It is cleared when the connection to the producer is lost.
 	held     *RollbackRefused
 	compared bool
 }
@@ -309,8 +310,8 @@ type work struct {
 	replica  *replica
 	producer string
 	previous string
-	// call is the request that awaits the result. It is nil once the result has been reported, and if
-	// the manager is reopening a lost stream on its own (own is then true).
+	// call is the request that awaits the result. It is nil once the result has been reported, and
+	// if the manager is reopening a lost stream on its own (own is then true).
 	call *applyCall
 	own  bool
 	// add is the kind of operation that opens the stream: opAdd, opResume, opRollBack or
@@ -485,8 +486,8 @@ func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error
 		}
 		s.backlog = max(s.backlog-len(b.changes), 0)
 		if err != nil && s.phase == replicationUp && incarnation >= s.incarnation {
-			// The failed call shows that the connections have crashed. Don't treat the replication as up
-			// while the crash event is still on its way.
+			// The failed call shows that the connections have crashed. Don't treat the replication
+			// as up while the crash event is still on its way.
 			s.phase = replicationConnecting
 		}
 		var refused *RollbackRefused
@@ -1015,8 +1016,8 @@ func (m *managerMachine) fenceAll() {
 	for _, key := range slices.SortedFunc(maps.Keys(m.unfenced), compareKeys) {
 		u, s := m.unfenced[key], m.replications[key]
 		if u.asked || (s != nil && s.phase == replicationStarting) {
-			// Either the connection is already being reopened, or the replication is still starting. In
-			// the second case, fenceAll is called again once it has started.
+			// Either the connection is already being reopened, or the replication is still
+			// starting. In the second case, fenceAll is called again once it has started.
 			continue
 		}
 		u.asked = true
@@ -1113,8 +1114,9 @@ type (
 		key    replicationKey
 		reason error
 	}
-	// reconnect closes a replication's connections and opens new ones. It is used when their settings
-	// are outdated, and when their unfinished operations have held up a Prepare for too long.
+	// reconnect closes a replication's connections and opens new ones. It is used when their
+	// settings are outdated, and when their unfinished operations have held up a Prepare for too
+	// long.
 	reconnect struct{ key replicationKey }
 	// disconnect closes a replication's connections, if they are up, and fails its calls.
 	disconnect struct {
@@ -1131,8 +1133,8 @@ type (
 	// engine ends all its streams. fenceTakeover cleans up after a failed takeover, and its result
 	// goes to handleTakeoverFenced. fenceReplication serves a call of [Manager.Fence].
 	//
-	// byName is set if the replication isn't running. The manager then briefly opens a connection of
-	// its own with the replication's name, which has the same effect.
+	// byName is set if the replication isn't running. The manager then briefly opens a connection
+	// of its own with the replication's name, which has the same effect.
 	fenceTakeover struct {
 		key    replicationKey
 		after  uint64
@@ -1143,8 +1145,8 @@ type (
 		key    replicationKey
 		byName bool
 	}
-	// nukeForeign closes the replication connections that other processes have to this node's engine.
-	// It spares our own, whose names it lists. The result goes to handleForeignNuked.
+	// nukeForeign closes the replication connections that other processes have to this node's
+	// engine. It spares our own, whose names it lists. The result goes to handleForeignNuked.
 	nukeForeign struct{ ours []string }
 	// findRival asks a node whether it has a connection with the replication's name.
 	// handleRivalCheck is the answer.

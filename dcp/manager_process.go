@@ -15,8 +15,8 @@ const (
 	// managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
 	managerTickEvery = 250 * time.Millisecond
 	// restingTickEvery is the tick interval while the manager is idle. Such a tick only checks
-	// whether a producer's address has changed. The ticks fall on whole seconds, so that the program
-	// wakes up once for the managers of all buckets.
+	// whether a producer's address has changed. The ticks fall on whole seconds, so that the
+	// program wakes up once for the managers of all buckets.
 	restingTickEvery = time.Second
 )
 
@@ -35,8 +35,8 @@ type managerProcess struct {
 	log          *slog.Logger
 
 	tick actors.Timer
-	// resting is non-nil while the state machine is idle and needs no ticks. It caches the machine's
-	// status, which can't change during that time.
+	// resting is non-nil while the state machine is idle and needs no ticks. It caches the
+	// machine's status, which can't change during that time.
 	resting *Status
 }
 
@@ -444,8 +444,8 @@ func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey, 
 	c.Go(func(ctx context.Context) any {
 		ctx, cancel := context.WithTimeout(ctx, p.opts.Limits.ShutTime())
 		defer cancel()
-		// Allow more time than the connection's own deadline for closing streams. If a close hangs, the
-		// connection then times out first, with an error that lists the vbuckets.
+		// Allow more time than the connection's own deadline for closing streams. If a close hangs,
+		// the connection then times out first, with an error that lists the vbuckets.
 		_, err := r.env.replicator.Load().Call(ctx, shutRequest{limit: limit + limit/2, urgent: urgent})
 		terminated := supervisor.TerminateChild(ctx, p.replications, r.env.replication.Name())
 		err = errors.Join(err, terminated)

@@ -14,13 +14,13 @@ import (
 type replicationPhase uint8
 
 const (
-	// replicationStarting means that the replication's supervisor is starting. Calls are queued until
-	// it runs.
+	// replicationStarting means that the replication's supervisor is starting. Calls are queued
+	// until it runs.
 	replicationStarting replicationPhase = iota
 	replicationConnecting
 	replicationUp
-	// replicationStopping means that the replication is shutting down. New calls are queued, and make
-	// it start again afterwards.
+	// replicationStopping means that the replication is shutting down. New calls are queued, and
+	// make it start again afterwards.
 	replicationStopping
 	// replicationDown: it gave up, or must stay closed for a while. It is restarted after a pause.
 	replicationDown
@@ -40,13 +40,13 @@ type replicationState struct {
 	// downSince is when the replication entered the phase replicationDown. retryAt is when its
 	// backoff ends; it restarts then if any vbucket still needs it.
 	downSince, retryAt time.Time
-	// upAs is the number (incarnation) of the last pair of connections that was opened successfully,
-	// and upSince is when that happened.
+	// upAs is the number (incarnation) of the last pair of connections that was opened
+	// successfully, and upSince is when that happened.
 	upAs    uint64
 	upSince time.Time
-	// Lost streams are only reopened once the producer has enabled client traffic, which we ask after
-	// each reconnect. admits is true once the producer has said yes. asked is the ID of the latest
-	// query, and askAt is the earliest time for the next.
+	// Lost streams are only reopened once the producer has enabled client traffic, which we ask
+	// after each reconnect. admits is true once the producer has said yes. asked is the ID of the
+	// latest query, and askAt is the earliest time for the next.
 	admits bool
 	asked  callID
 	askAt  time.Time
@@ -57,16 +57,16 @@ type replicationState struct {
 	// can only allow it on these same connections, so they are not closed early when idle.
 	refusing bool
 	// held and heldFences queue the stream operations and the Fence calls that arrive while the
-	// replication isn't running. backlog is the number of stream operations without a result, whether
-	// they are queued or sent.
+	// replication isn't running. backlog is the number of stream operations without a result,
+	// whether they are queued or sent.
 	held       []callReplicator
 	heldFences []callID
 	backlog    int
 	// waiting lists the vbuckets whose streams have failed before and are due for a retry. They are
 	// retried one at a time, whenever the replication has nothing else in progress.
 	waiting []*replica
-	// These fields detect another process that uses our connection name, which makes the engine close
-	// our connections.
+	// These fields detect another process that uses our connection name, which makes the engine
+	// close our connections.
 	//
 	//   - disconnects counts the connections in a row that a node closed right after their OPEN.
 	//   - suspected is set once that has happened too often. The replication is then stopped.
@@ -81,8 +81,8 @@ type replicationState struct {
 	// have changed. Connections are numbered, and those up to outdatedTo have the old settings.
 	outdated   bool
 	outdatedTo uint64
-	// redialed is the number of the last connection that we reset because the producer's address had
-	// changed. It keeps us from resetting the same connection twice.
+	// redialed is the number of the last connection that we reset because the producer's address
+	// had changed. It keeps us from resetting the same connection twice.
 	redialed uint64
 }
 
@@ -348,8 +348,8 @@ func (m *managerMachine) tick(now time.Time) {
 		case s.canRestart(now) && needed:
 			m.startReplication(s)
 		case s.phase == replicationDown && now.Sub(s.retryAt) >= idleLimit:
-			// Nothing has needed this failed replication for a while. Its entry was only kept so that a
-			// new failure would get a longer backoff.
+			// Nothing has needed this failed replication for a while. Its entry was only kept so
+			// that a new failure would get a longer backoff.
 			delete(m.replications, s.key)
 		case needed:
 			s.idleSince = time.Time{}
@@ -621,9 +621,9 @@ const (
 	// connection when a new one takes its name, so a connection that is closed within
 	// disconnectedWithin of its OPEN is suspicious.
 	//
-	// After nameInUseDisconnects such connections in a row, we stop, wait for rivalPause, and ask the
-	// engine whether the name is in use. The pause gives the engine time to forget our connections,
-	// and the other process time to reconnect.
+	// After nameInUseDisconnects such connections in a row, we stop, wait for rivalPause, and ask
+	// the engine whether the name is in use. The pause gives the engine time to forget our
+	// connections, and the other process time to reconnect.
 	disconnectedWithin   = time.Second
 	nameInUseDisconnects = 3
 	rivalPause           = time.Second
@@ -742,8 +742,8 @@ func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now ti
 	used := s.suspected
 	s.suspected, s.findingRival = nil, false
 	if !found {
-		// Add jitter. If two managers are competing for the name, both have stopped at the same time,
-		// and they must not restart at the same time too.
+		// Add jitter. If two managers are competing for the name, both have stopped at the same
+		// time, and they must not restart at the same time too.
 		s.retryAt = now.Add(m.pause(s.giveUps, firstReplicationRetry) - rivalPause + m.jitter(rivalPause))
 		s.giveUps++
 		if len(s.held) > 0 {

@@ -16,9 +16,9 @@ type Status struct {
 	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A
 	// vbucket is quarantined if it crashed a connection or its stream could not be restored.
 	KeptApart map[uint16]time.Time
-	// Held lists the vbuckets whose lost streams the manager doesn't reopen, because the producer has
-	// asked the local copy to roll back. Each value is the seqno to which it would roll back. See
-	// [RollbackRefused].
+	// Held lists the vbuckets whose lost streams the manager doesn't reopen, because the producer
+	// has asked the local copy to roll back. Each value is the seqno to which it would roll back.
+	// See [RollbackRefused].
 	Held map[uint16]uint64
 	// Orphaned lists the vbuckets that have lost their stream while an operation, such as a move,
 	// owns them. The manager leaves it to that operation to reopen the stream; see [Manager.Apply].

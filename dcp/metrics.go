@@ -77,8 +77,8 @@ type metrics struct {
 
 	mu           sync.Mutex
 	replications map[replicationKey]*replicationMeter
-	// expected lists the producers passed to [Manager.Expect]. Each is reported as down if it has no
-	// replication.
+	// expected lists the producers passed to [Manager.Expect]. Each is reported as down if it has
+	// no replication.
 	expected []string
 	// setup is the histogram of how long streams took to open, summed over the replications that no
 	// longer exist. Keeping it means that the exported totals never decrease.

@@ -30,13 +30,13 @@ type oldTTLFilter struct {
 	env *replicationEnv
 	// received returns how many bytes of DCP traffic have been read from the producer so far.
 	received func() uint64
-	// producer is a separate connection to the producer, for reading its current limits. It is opened
-	// when the first collection needs to be checked.
+	// producer is a separate connection to the producer, for reading its current limits. It is
+	// opened when the first collection needs to be checked.
 	producer *kv.Client
 
-	// current is the uid of the producer's collections manifest, and checked is how many bytes of DCP
-	// traffic had been received when we asked for it. The uid is thus at least as new as any snapshot
-	// in those bytes, and need not be read again until more arrive.
+	// current is the uid of the producer's collections manifest, and checked is how many bytes of
+	// DCP traffic had been received when we asked for it. The uid is thus at least as new as any
+	// snapshot in those bytes, and need not be read again until more arrive.
 	current, checked uint64
 	// limits caches each collection's maximum TTL, and uid identifies the manifest that they come
 	// from. One cache serves all vbuckets, because reading the limits is slow if there are many

@@ -30,10 +30,10 @@ type Options struct {
 	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses the
 	// replication with the number vb mod Connections. The default is 1.
 	Connections int
-	// RequireTraffic keeps a replication from connecting until both of its nodes have enabled client
-	// traffic for the bucket. That gives you time to compare a restarted engine's copies with the
-	// others, before it sends or acknowledges any changes. Once you have enabled traffic on the
-	// engine, call [Manager.Returned].
+	// RequireTraffic keeps a replication from connecting until both of its nodes have enabled
+	// client traffic for the bucket. That gives you time to compare a restarted engine's copies
+	// with the others, before it sends or acknowledges any changes. Once you have enabled traffic
+	// on the engine, call [Manager.Returned].
 	RequireTraffic bool
 	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The
 	// default picks one at random. It must be safe for concurrent use.
@@ -42,8 +42,8 @@ type Options struct {
 	Log *slog.Logger
 	// Events receives the events of all replications, if set.
 	Events *actors.Bus[Event]
-	// SupervisorEvents, if set, receives an event whenever one of the manager's supervised processes
-	// starts or exits.
+	// SupervisorEvents, if set, receives an event whenever one of the manager's supervised
+	// processes starts or exits.
 	SupervisorEvents *actors.Bus[supervisor.Event]
 	// Metrics is where the replications register their metrics while they run, if set. Several
 	// managers may share a registerer. If it rejects the metrics, the start fails with a
@@ -90,8 +90,8 @@ type Limits struct {
 	Add time.Duration
 	// AddAfterRollback replaces Add once the producer has asked for a rollback. Default 10 min.
 	AddAfterRollback time.Duration
-	// Close is the timeout for the engines' replies to a CLOSE_STREAM. It is also how long an engine
-	// gets to end a stream that is left over from an earlier connection. Default 30 s.
+	// Close is the timeout for the engines' replies to a CLOSE_STREAM. It is also how long an
+	// engine gets to end a stream that is left over from an earlier connection. Default 30 s.
 	Close time.Duration
 	// Takeover is the timeout for the second part of a takeover: from the reply to its ADD_STREAM
 	// until the consumer's copy is active. Default 90 s.
@@ -111,8 +111,8 @@ type Limits struct {
 	// Links is the maximum number of replications. Default 4096.
 	Links int
 	// Calls is the maximum number of calls to the [Manager] that can be pending at once. The same
-	// limit applies to the requests that are waiting for one replication to reopen its connection, as
-	// in [Manager.Fence]. Default 65536.
+	// limit applies to the requests that are waiting for one replication to reopen its connection,
+	// as in [Manager.Fence]. Default 65536.
 	Calls int
 	// Backlog is the maximum number of unanswered vbucket operations per replication. Default
 	// 131072, two for every possible vbucket.

@@ -18,8 +18,8 @@ import (
 type RawConsumer struct{ machine *consumerMachine }
 
 type (
-	// RawChange is an operation on one vbucket's stream, such as opening or closing it. If a call has
-	// several operations for the same vbucket, they run in order.
+	// RawChange is an operation on one vbucket's stream, such as opening or closing it. If a call
+	// has several operations for the same vbucket, they run in order.
 	RawChange = streamChange
 	// RawKind is what an operation does.
 	RawKind = opKind
@@ -75,8 +75,8 @@ func (RawShutDone) rawEffect()    {}
 // RawTraffic lets [RawConsumer.Tick] query the traffic on the sockets, to tell an operation that is
 // slow from one that is stuck.
 type RawTraffic struct {
-	// Progress returns a counter that rises with each CONTROL frame on the connection, and with each
-	// frame of the vbucket's stream. A change extends the timeout of the vbucket's operation.
+	// Progress returns a counter that rises with each CONTROL frame on the connection, and with
+	// each frame of the vbucket's stream. A change extends the timeout of the vbucket's operation.
 	Progress func(vb uint16) uint64
 	// Unwritten reports whether frames from a [RawInject] are still waiting to be written to the
 	// given socket.
@@ -153,8 +153,8 @@ type (
 		Changes []RawChange
 	}
 	// RawReply is the result of [RawReplicator.Request] or [RawReplicator.Fence]. Err is set if the
-	// whole call failed, and Errs has the failures of individual vbuckets. Incarnation is the number
-	// of the consumer connection that got the call, counting from 1, or 0 if none did.
+	// whole call failed, and Errs has the failures of individual vbuckets. Incarnation is the
+	// number of the consumer connection that got the call, counting from 1, or 0 if none did.
 	RawReply struct {
 		Call        RawCall
 		Errs        map[uint16]error

@@ -24,12 +24,12 @@ type RawNames struct {
 type RawVBucket struct {
 	// State is none, adding, live, closing or takeover.
 	State string
-	// Stream is the opaque from the STREAM_REQ of the stream that is live or being added. It is only
-	// valid if Known is true.
+	// Stream is the opaque from the STREAM_REQ of the stream that is live or being added. It is
+	// only valid if Known is true.
 	Known  bool
 	Stream mcbp.Opaque
-	// Born means that the stream is live, but the call that opened it has not been answered yet. Held
-	// means that some unanswered call needs the stream, and will fail if it ends.
+	// Born means that the stream is live, but the call that opened it has not been answered yet.
+	// Held means that some unanswered call needs the stream, and will fail if it ends.
 	Born, Held bool
 	// Busy means that an operation on the vbucket's stream is in progress. Queued is the number of
 	// further operations that are waiting for it to finish.
@@ -45,8 +45,8 @@ type RawVBucket struct {
 	//   - RolledBack: the producer has asked for a rollback.
 	//   - Answered: the consumer has replied to the ADD_STREAM.
 	//   - Active: the consumer has acknowledged its change to the active state.
-	//   - Requested: the last vbucket state that the producer has told the consumer to enter, as long
-	//     as the consumer has not acknowledged it.
+	//   - Requested: the last vbucket state that the producer has told the consumer to enter, as
+	//     long as the consumer has not acknowledged it.
 	Accepted, RolledBack, Answered, Active bool
 	Requested                              mcbp.VBucketState
 

@@ -124,8 +124,8 @@ type replicator struct {
 	// stops holds the callers of a shutRequest that are waiting for the connections to finish
 	// opening.
 	stops []actors.From
-	// announced is how many of the machine's pending effects the method announce has already searched
-	// for crash events, so that no crash is published twice.
+	// announced is how many of the machine's pending effects the method announce has already
+	// searched for crash events, so that no crash is published twice.
 	announced int
 	log       *slog.Logger
 }
@@ -141,15 +141,15 @@ type (
 		// raises it. It is 0 if the request never reached a connection.
 		incarnation uint64
 	}
-	// fenceRequest asks to close and reopen the consumer connection, which ends all its streams. The
-	// reply comes once the new connection is open. fenceAfter is similar, but is satisfied by any
-	// connection with a higher number (incarnation) than the given one, even if that connection is
-	// open already.
+	// fenceRequest asks to close and reopen the consumer connection, which ends all its streams.
+	// The reply comes once the new connection is open. fenceAfter is similar, but is satisfied by
+	// any connection with a higher number (incarnation) than the given one, even if that connection
+	// is open already.
 	fenceRequest struct{}
 	fenceAfter   struct{ incarnation uint64 }
-	// shutRequest asks to close all streams before the replication is stopped. The reply is an error
-	// or nil. If the connections are still being opened, the reply waits up to handshakeGrace for
-	// them, unless the stop is urgent.
+	// shutRequest asks to close all streams before the replication is stopped. The reply is an
+	// error or nil. If the connections are still being opened, the reply waits up to handshakeGrace
+	// for them, unless the stop is urgent.
 	shutRequest struct {
 		limit  time.Duration
 		urgent bool
@@ -163,7 +163,8 @@ type (
 	replicatorTick    struct{}
 	graceExpired      struct{}
 	// replicationEvent carries an event to the manager; events arrive in order. Each start of a
-	// replication gets a new env, by which the manager recognises late events from before a restart.
+	// replication gets a new env, by which the manager recognises late events from before a
+	// restart.
 	replicationEvent struct {
 		env   *replicationEnv
 		event Event
@@ -251,8 +252,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		r.roles[c.Monitor(msg.pid)] = msg.role
 		if !msg.pid.Alive() {
 			// The connection process died before we monitored it, so handle its exit now. The Down
-			// message would lack the exit reason, and would only arrive after the restarted process has
-			// registered.
+			// message would lack the exit reason, and would only arrive after the restarted process
+			// has registered.
 			r.machine.handleDown(msg.role, msg.pid, msg.pid.Reason(), now)
 		}
 	case connRefused:
@@ -267,8 +268,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		}
 		r.machine.handleOpened(msg.role, msg.pid, now)
 	case consumerCrashed:
-		// The consumer connection is about to exit. Publish its crash to subscribers now, but leave the
-		// other effects, such as failing its calls, until it has exited.
+		// The consumer connection is about to exit. Publish its crash to subscribers now, but leave
+		// the other effects, such as failing its calls, until it has exited.
 		r.machine.handleDown(RoleConsumer, msg.pid, msg.reason, now)
 		c.Send(msg.pid, exitNow{})
 		r.announce()

@@ -26,8 +26,8 @@ type replicatorMachine struct {
 	crashed error
 	// refused is why the last attempt to connect failed.
 	refused error
-	// silent is non-nil while one of the nodes is known to be unresponsive. New calls then fail with
-	// this error, instead of waiting for the connections to open.
+	// silent is non-nil while one of the nodes is known to be unresponsive. New calls then fail
+	// with this error, instead of waiting for the connections to open.
 	silent error
 	calls  map[callID]*replicatorCall
 	fences []fence

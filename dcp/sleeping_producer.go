@@ -20,8 +20,8 @@ const (
 	// the interval between NOOPs.
 	asleepAfter = 1500 * time.Millisecond
 	// wakeFor is the length of silence after which we stop trying to wake a producer. Otherwise our
-	// frames would keep its idle timeout from ever expiring. Stopping is safe: a frozen engine finds
-	// the earlier frames in its socket when it resumes.
+	// frames would keep its idle timeout from ever expiring. Stopping is safe: a frozen engine
+	// finds the earlier frames in its socket when it resumes.
 	wakeFor = 10 * time.Second
 )
 

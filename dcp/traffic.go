@@ -19,8 +19,8 @@ type traffic struct {
 	// the part of that count that came from replications which no longer exist.
 	tracked []uint16
 	before  uint64
-	// confirmed records, for each vbucket, up to which seqno this node may have acknowledged durable
-	// writes, to whichever producer.
+	// confirmed records, for each vbucket, up to which seqno this node may have acknowledged
+	// durable writes, to whichever producer.
 	confirmed relay.Confirmed
 }
 

@@ -123,13 +123,13 @@ type HandOverOptions struct {
 	// AskPermission turns the handover into a request for permission to stop the engine. By setting
 	// it, the caller promises to stop the engine only if [Agent.HandOverWith] returns nil.
 	//
-	// The handover then waits until the cluster is [Settled], and no other machine has a problem with
-	// its node, disk, agent, manager or etcd member. While it waits, it moves no vbuckets and delays
-	// no other work. Permission is only given once the other nodes have all of this node's writes on
-	// disk.
+	// The handover then waits until the cluster is [Settled], and no other machine has a problem
+	// with its node, disk, agent, manager or etcd member. While it waits, it moves no vbuckets and
+	// delays no other work. Permission is only given once the other nodes have all of this node's
+	// writes on disk.
 	//
-	// If a problem arises after the handover has begun, the call fails. The active vbuckets that have
-	// already moved are returned to this node once all other nodes of the bucket are up.
+	// If a problem arises after the handover has begun, the call fails. The active vbuckets that
+	// have already moved are returned to this node once all other nodes of the bucket are up.
 	//
 	// A leader older than release 1.1 ignores this option.
 	AskPermission bool

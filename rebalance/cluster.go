@@ -77,9 +77,9 @@ type Cluster struct {
 	// actorSystem is the Proto.Actor system that is shared with the embedding program. It is nil
 	// until that program sets [Config].ActorSystem or calls [Cluster.ActorSystem].
 	actorSystem atomic.Pointer[actor.ActorSystem]
-	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is set when this manager
-	// upgrades the store to a schema version that some older release can't open, and is nil until
-	// then.
+	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is set when this
+	// manager upgrades the store to a schema version that some older release can't open, and is nil
+	// until then.
 	rollbackWarning atomic.Pointer[string]
 
 	// events is the internal bus on which the cluster's components publish. A copy of each event is

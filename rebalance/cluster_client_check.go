@@ -27,8 +27,8 @@ func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true, IsOptional: isDefault}
 	managementHost, _, _ := net.SplitHostPort(management.Addr)
 	for _, node := range c.members.Active() {
-		// Skip a node whose agent doesn't respond. The manager itself may be cut off from that machine,
-		// in which case the check would fail although clients can still connect.
+		// Skip a node whose agent doesn't respond. The manager itself may be cut off from that
+		// machine, in which case the check would fail although clients can still connect.
 		n := c.health.Node(node.Name)
 		ports[clientcheck.Port{Node: node.Name, Addr: node.Addr}] = n.State == NodeUp && n.Problem != NodeNoAgent
 		if host, _, _ := net.SplitHostPort(node.Addr); host == managementHost && management.Node == "" {

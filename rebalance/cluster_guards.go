@@ -56,9 +56,9 @@ type owner struct {
 	isProved   bool
 	configured []Node
 	// refused and retry rate-limit the check for whether the nodes passed to Reconcile hold this
-	// store's data. That check has a side effect: it creates the store's buckets on those nodes. The
-	// field refused is the last list of nodes on which no data was found, and retry is the earliest
-	// time to check the same list again.
+	// store's data. That check has a side effect: it creates the store's buckets on those nodes.
+	// The field refused is the last list of nodes on which no data was found, and retry is the
+	// earliest time to check the same list again.
 	refused []Node
 	retry   time.Time
 }
@@ -144,9 +144,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	moves := map[Node]string{}
 	for _, member := range doc.Members {
 		i := slices.IndexFunc(changed, func(n Node) bool { return n.Name == member.Name })
-		// Skip a member whose old address is being given to another member, as when two members swap
-		// addresses. The janitor handles that case later, by identifying each engine from the vbucket
-		// copies that it holds.
+		// Skip a member whose old address is being given to another member, as when two members
+		// swap addresses. The janitor handles that case later, by identifying each engine from the
+		// vbucket copies that it holds.
 		if i >= 0 && !slices.ContainsFunc(changed, func(n Node) bool { return n.Addr == member.Addr }) {
 			moves[member.Node] = changed[i].Addr
 		}
@@ -154,9 +154,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	if len(moves) == 0 {
 		return nil
 	}
-	// To see whether the old engines are still running, we have to log in to them, which may only be
-	// possible through their agents. So set up a temporary manager that knows the stored members and
-	// can reach their agents.
+	// To see whether the old engines are still running, we have to log in to them, which may only
+	// be possible through their agents. So set up a temporary manager that knows the stored members
+	// and can reach their agents.
 	config.Name = ""
 	config.Metrics = nil
 	config.ActorSystem = nil

@@ -222,9 +222,9 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	return bucketworker.New(bucketworker.Options{
 		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
 			Connections: c.config.Connections,
-			// A vbucket state change is timed twice: by the move that asks for it, and by the worker that
-			// sends it. Make the worker's timeout the longer one, so that the move's fires first. The
-			// move's error is more helpful.
+			// A vbucket state change is timed twice: by the move that asks for it, and by the
+			// worker that sends it. Make the worker's timeout the longer one, so that the move's
+			// fires first. The move's error is more helpful.
 			Limits: workercmd.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,

@@ -670,8 +670,8 @@ func (m *machine) stopGroup(c *child) (first *child) {
 		first = m.children.first
 	}
 	for sibling := range m.children.newest() {
-		// Include siblings that are already down and waiting for a restart of their own. Otherwise they
-		// would later be mistaken for children that are meant to stay down.
+		// Include siblings that are already down and waiting for a restart of their own. Otherwise
+		// they would later be mistaken for children that are meant to stay down.
 		if sibling != c {
 			m.queueStop(m.job, sibling)
 		}

@@ -68,8 +68,8 @@ const (
 	// AnySignificant ends the supervisor when any significant child has ended and is not restarted.
 	AnySignificant
 	// AllSignificant ends the supervisor once all significant children have ended and won't be
-	// restarted. A child that is waiting for its own restart hasn't ended in this sense. As in OTP, a
-	// child that was stopped because a sibling died does count as ended.
+	// restarted. A child that is waiting for its own restart hasn't ended in this sense. As in OTP,
+	// a child that was stopped because a sibling died does count as ended.
 	AllSignificant
 )
 

@@ -20,8 +20,8 @@ type supervisor struct {
 	next      event // the next event for the machine; a field, to keep it off the goroutine's small stack
 	since     time.Time
 	lingering lingeringSet
-	// booting is true during Init. The supervisor can't receive messages yet, so if it has to stop a
-	// child, it must block until that child has died.
+	// booting is true during Init. The supervisor can't receive messages yet, so if it has to stop
+	// a child, it must block until that child has died.
 	booting bool
 	waiting map[*actors.PID]wait
 }

@@ -66,8 +66,8 @@ type Client struct {
 	// transferred is the total size of the requests written and the replies read, in bytes.
 	transferred atomic.Uint64
 	// firstWaiting is the function that was passed to [Client.HoldBack], or nil. It finds the
-	// requests that may block inside the engine. If it is set, a call must acquire sendLock before it
-	// sends.
+	// requests that may block inside the engine. If it is set, a call must acquire sendLock before
+	// it sends.
 	firstWaiting atomic.Pointer[func([]mcbp.Packet) int]
 	sendLock     chan struct{}
 
@@ -109,9 +109,9 @@ type call struct {
 	overrun   bool // there were too many answers; they are lost
 	// holdsSendLock means that the call keeps Client.sendLock until its last answer arrives.
 	holdsSendLock bool
-	// These two fields are set when the caller gives up on the call. settled is closed once the node
-	// has finished the call, or the connection has ended. lastOpaque is the last opaque that the
-	// client had issued, which tells us which calls began afterwards.
+	// These two fields are set when the caller gives up on the call. settled is closed once the
+	// node has finished the call, or the connection has ended. lastOpaque is the last opaque that
+	// the client had issued, which tells us which calls began afterwards.
 	settled    chan struct{}
 	lastOpaque uint32
 

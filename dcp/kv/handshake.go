@@ -301,8 +301,9 @@ type DCPOpen struct {
 	// OnlyKeys is like WithoutValues, but the node doesn't even read the values from disk. It may
 	// then omit metadata, and send deletions as mutations. Since 1.0.
 	OnlyKeys bool
-	// RequireTraffic makes opening the connection fail with mcbp.StatusTemporaryFailure if the bucket
-	// doesn't accept client traffic yet. The user needs the SimpleStats privilege for this check.
+	// RequireTraffic makes opening the connection fail with mcbp.StatusTemporaryFailure if the
+	// bucket doesn't accept client traffic yet. The user needs the SimpleStats privilege for this
+	// check.
 	RequireTraffic bool
 }
 

@@ -95,8 +95,8 @@ func cutVBucket(key string) (vb uint16, name string, ok bool) {
 type VBucketInfo struct {
 	State mcbp.VBucketState
 	// Topology is the replication topology that the last SET_VBUCKET carried, or nil if there was
-	// none. It consists of one or two chains of node names. An empty name is a position with no node
-	// assigned.
+	// none. It consists of one or two chains of node names. An empty name is a position with no
+	// node assigned.
 	Topology [][]string
 	// HighSeqno is the newest seqno received.
 	HighSeqno uint64
@@ -178,8 +178,8 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 		switch {
 		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
 			// The high seqno is past the snapshot's end. The engine reads the end first, so a later
-			// snapshot began to arrive between its two reads. Only the earlier snapshot is known to be
-			// complete.
+			// snapshot began to arrive between its two reads. Only the earlier snapshot is known to
+			// be complete.
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
 		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno

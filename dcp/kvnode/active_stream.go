@@ -25,8 +25,8 @@ type activeStream struct {
 	// queued means that the stream is on its producer's list of streams that may have something to
 	// send.
 	queued atomic.Bool
-	// last is 0 until the stream is told to end. It is then set to endBase plus the reason to send in
-	// the STREAM_END, or to the constant abandoned if no STREAM_END is to be sent.
+	// last is 0 until the stream is told to end. It is then set to endBase plus the reason to send
+	// in the STREAM_END, or to the constant abandoned if no STREAM_END is to be sent.
 	last atomic.Uint64
 	// sent is the newest seqno in the outbox.
 	sent     atomic.Uint64
@@ -48,9 +48,10 @@ type activeStream struct {
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole and from track how far the consumer's copy is complete: up to from before it receives the
-	// items in queue, and up to whole afterwards. The consumer is known to have every prepare up to
-	// from, so those durable writes can be completed with a COMMIT rather than a full mutation.
+	// whole and from track how far the consumer's copy is complete: up to from before it receives
+	// the items in queue, and up to whole afterwards. The consumer is known to have every prepare
+	// up to from, so those durable writes can be completed with a COMMIT rather than a full
+	// mutation.
 	whole, from uint64
 	markers     int
 }
@@ -212,9 +213,9 @@ func (s *activeStream) capture() bool {
 		return false
 	}
 	s.buffer = s.queue
-	// Send a marker unless the previous one already covers these items. That can happen if this copy
-	// is a replica that is still receiving a snapshot itself: the marker then announces the end of
-	// that snapshot, not the high seqno, so it also covers items that arrive later.
+	// Send a marker unless the previous one already covers these items. That can happen if this
+	// copy is a replica that is still receiving a snapshot itself: the marker then announces the
+	// end of that snapshot, not the high seqno, so it also covers items that arrive later.
 	if newest := s.queue[len(s.queue)-1].seqno(); newest > s.marked {
 		end = min(end, max(s.request.End, high))
 		s.mark(mcbp.SnapshotMarker{

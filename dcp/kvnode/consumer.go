@@ -284,9 +284,9 @@ type negotiation struct {
 	// waiting are the unanswered requests, by opaque.
 	waiting map[mcbp.Opaque]setting
 
-	// The remaining fields hold the results of the negotiation. v7Status means that the producer has
-	// agreed to use the DCP status codes of engine 7. buffer is the last flow-control buffer size
-	// that the producer accepted, in bytes, or 0 without flow control.
+	// The remaining fields hold the results of the negotiation. v7Status means that the producer
+	// has agreed to use the DCP status codes of engine 7. buffer is the last flow-control buffer
+	// size that the producer accepted, in bytes, or 0 without flow control.
 	v7Status bool
 	// syncWrites means that the producer sends durable writes and accepts acknowledgements.
 	syncWrites bool
@@ -436,8 +436,8 @@ type passiveStream struct {
 	last    uint64
 	ackAt   uint64
 	confirm bool
-	// The next three fields are for acknowledging durable writes to the producer, and are guarded by
-	// the vbucket's lock.
+	// The next three fields are for acknowledging durable writes to the producer, and are guarded
+	// by the vbucket's lock.
 	//   - consumer sends the acknowledgements.
 	//   - acknowledges is set once the producer has accepted the stream, if it wants
 	//     acknowledgements.

@@ -60,9 +60,9 @@ type durability struct {
 	// complete is the end seqno of the last snapshot that the copy has in full. persisted is the
 	// end seqno of the last snapshot that it has in full on disk.
 	complete, persisted uint64
-	// backfilled is the end seqno of the last disk snapshot that the producer has announced. The copy
-	// acknowledges no further prepares until it has persisted that snapshot. A disk snapshot doesn't
-	// preserve durability levels, so any of its writes might require persistence.
+	// backfilled is the end seqno of the last disk snapshot that the producer has announced. The
+	// copy acknowledges no further prepares until it has persisted that snapshot. A disk snapshot
+	// doesn't preserve durability levels, so any of its writes might require persistence.
 	backfilled uint64
 	// highPrepared is the seqno that this copy can acknowledge. Every prepare up to that seqno is
 	// either stored here, or known to be committed or aborted. A prepare whose level requires

@@ -32,8 +32,8 @@ type reclaimer struct {
 	// isUrgent makes the next call of [bucket.reclaim] free memory without waiting for the usual
 	// intervals. It is set when a write exceeds the high watermark, or when the quota is lowered.
 	isUrgent atomic.Bool
-	// isPurgerOff disables the purging of tombstones. Setting the bucket's purge age parameter to -1
-	// sets the flag. As in real engines, setting the age to another value doesn't clear the flag
+	// isPurgerOff disables the purging of tombstones. Setting the bucket's purge age parameter to
+	// -1 sets the flag. As in real engines, setting the age to another value doesn't clear the flag
 	// again; only setting the purge interval parameter does.
 	isPurgerOff atomic.Bool
 	// lowerQuota is a reduced quota that is not enforced yet, and is so far only used to compute

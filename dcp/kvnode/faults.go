@@ -268,8 +268,8 @@ func (c *conn) linger() {
 	scrap := make([]byte, 4<<10)
 	for c.socket.SetReadDeadline(deadline) == nil {
 		_, err := c.socket.Read(scrap)
-		// [Session.Finish] wakes the reader goroutine by setting a read deadline of "now". If that is
-		// what ended the read, keep waiting until our own deadline.
+		// [Session.Finish] wakes the reader goroutine by setting a read deadline of "now". If that
+		// is what ended the read, keep waiting until our own deadline.
 		woken := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(deadline)
 		if err != nil && !woken {
 			return

@@ -38,15 +38,16 @@ type item struct {
 	// durability level of a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
-	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does neither.
+	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does
+	// neither.
 	//
 	// since is the seqno of the oldest prepare or abort marker that this version has replaced,
 	// directly or through later ones, or 0 if there is none. For example, if a key was prepared at
 	// seqno 5, aborted at 6, prepared at 7 and committed at 8, this field of the document is 5. A
 	// rollback uses this to detect that it would have to restore one of those items.
 	//
-	// A replica may never receive the replaced items, because a snapshot can leave them out. It then
-	// stores the lowest seqno that they could have had.
+	// A replica may never receive the replaced items, because a snapshot can leave them out. It
+	// then stores the lowest seqno that they could have had.
 	prior, since uint64
 }
 
@@ -60,8 +61,8 @@ const (
 	prepared
 	// aborted marks an aborted durable write.
 	aborted
-	// gap is a placeholder for an item that a stream has filtered out. It only carries the seqno, and
-	// is sent as SEQNO_ADVANCED. Vbuckets never store items of this kind.
+	// gap is a placeholder for an item that a stream has filtered out. It only carries the seqno,
+	// and is sent as SEQNO_ADVANCED. Vbuckets never store items of this kind.
 	gap
 )
 
@@ -110,8 +111,8 @@ func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 // vbucket's lock.
 type itemLog struct {
 	blocks [][]byte
-	// index is a hash table that maps each document's key to its entry. It uses open addressing, and
-	// is at most seven eighths full. The field after it counts the occupied slots.
+	// index is a hash table that maps each document's key to its entry. It uses open addressing,
+	// and is at most seven eighths full. The field after it counts the occupied slots.
 	//
 	// Prepares and abort markers are rare, so they are kept in an ordinary map instead: marks.
 	index []address

@@ -665,7 +665,8 @@ type storedSettings struct {
 	Name     string `json:"name"`
 	VBuckets int    `json:"vbuckets"`
 	Quota    int64  `json:"quota"`
-	// Traffic means that the bucket starts with traffic enabled, without waiting for ENABLE_TRAFFIC.
+	// Traffic means that the bucket starts with traffic enabled, without waiting for
+	// ENABLE_TRAFFIC.
 	Traffic bool `json:"traffic"`
 	// Alone and BeganAlone are for standalone buckets, which the node serves without a cluster
 	// manager. Alone is the UUID of such a bucket, and is cleared when a manager takes the bucket

@@ -92,9 +92,9 @@ type Options struct {
 	DiskNoSync bool
 
 	// AbortsWrongWrites reproduces a bug of engine 8.0.1. When a new topology leaves a vbucket
-	// without a majority, the node should abort the durable writes that clients are waiting for. With
-	// this option, it aborts the same number of writes, but picks the oldest undecided ones. Those
-	// may be inherited from a previous active, which has already told their clients that they
+	// without a majority, the node should abort the durable writes that clients are waiting for.
+	// With this option, it aborts the same number of writes, but picks the oldest undecided ones.
+	// Those may be inherited from a previous active, which has already told their clients that they
 	// succeeded.
 	AbortsWrongWrites bool
 

@@ -27,8 +27,8 @@ type header struct {
 	SnapStart uint64 `json:"snap_start"`
 	SnapEnd   uint64 `json:"snap_end"`
 	LastCAS   uint64 `json:"last_cas"`
-	// HighPrepared and HighCompleted are the copy's high prepared seqno and high completed seqno; see
-	// [durability].
+	// HighPrepared and HighCompleted are the copy's high prepared seqno and high completed seqno;
+	// see [durability].
 	HighPrepared  uint64 `json:"high_prepared,omitempty"`
 	HighCompleted uint64 `json:"high_completed,omitempty"`
 	// Tally is used to detect missing items. It is absent from older files.
@@ -166,11 +166,12 @@ type persistence struct {
 	// snapStart and snapEnd are the bounds of the snapshot that contains the newest seqno on disk.
 	// They have the same meaning as in a [header].
 	snapStart, snapEnd uint64
-	// fresh means that the next batch must first delete whatever the file holds for this vbucket. It
-	// is set for a new copy, and after a rollback to seqno 0.
+	// fresh means that the next batch must first delete whatever the file holds for this vbucket.
+	// It is set for a new copy, and after a rollback to seqno 0.
 	fresh bool
-	// gone and settled list what the next batch must delete from disk, mostly because of a rollback.
-	// gone holds the keys of documents. settled holds the keys of prepares and abort markers.
+	// gone and settled list what the next batch must delete from disk, mostly because of a
+	// rollback. gone holds the keys of documents. settled holds the keys of prepares and abort
+	// markers.
 	gone      []string
 	settled   []string
 	dropped   []uint32

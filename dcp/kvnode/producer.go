@@ -168,16 +168,16 @@ type producerSettings struct {
 	noopInterval time.Duration
 	// endOnClose means that the producer sends a STREAM_END after it has answered a CLOSE_STREAM.
 	endOnClose bool
-	// syncWrites means that the producer sends the messages of durable writes, and uses the V2 layout
-	// for snapshot markers. consumerName is the name under which the consumer's node appears in
-	// replication topologies.
+	// syncWrites means that the producer sends the messages of durable writes, and uses the V2
+	// layout for snapshot markers. consumerName is the name under which the consumer's node appears
+	// in replication topologies.
 	syncWrites   bool
 	consumerName string
 	// flatEvents means that the producer encodes system events, which report changes to scopes and
 	// collections, as FlatBuffers.
 	flatEvents bool
-	// marker22 means that the consumer accepts version 2.2 of the snapshot marker. The producer only
-	// uses that version for disk snapshots.
+	// marker22 means that the consumer accepts version 2.2 of the snapshot marker. The producer
+	// only uses that version for disk snapshots.
 	marker22 bool
 }
 

@@ -21,8 +21,8 @@ type command struct {
 	layout *layout
 	// early means that the command is allowed before login.
 	early bool
-	// Only one of these two handlers is set. A command that works on the connection's selected bucket
-	// has a bucket handler, and any other command has a node handler.
+	// Only one of these two handlers is set. A command that works on the connection's selected
+	// bucket has a bucket handler, and any other command has a node handler.
 	node   func(c *conn, f mcbp.Frame) *mcbp.Packet
 	bucket func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet
 }

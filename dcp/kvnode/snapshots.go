@@ -46,8 +46,8 @@ type snapshots struct {
 	// result is errRunning until the download ends.
 	downloads map[uint16]*error
 	// writing counts, for each vbucket, the downloads that are currently writing its snapshot file.
-	// There can be several, because RELEASE_SNAPSHOT doesn't stop a running download. While the count
-	// is above 0, the node acts as if the vbucket had no snapshot.
+	// There can be several, because RELEASE_SNAPSHOT doesn't stop a running download. While the
+	// count is above 0, the node acts as if the vbucket had no snapshot.
 	writing map[uint16]int
 }
 

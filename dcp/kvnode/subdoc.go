@@ -152,9 +152,9 @@ const (
 
 // subdocRequest is a sub-document command.
 type subdocRequest struct {
-	// single means that this is a single-path request rather than a multi-path one, so the status of
-	// its path becomes the status of the whole answer. changes means that the request is a mutation
-	// rather than a lookup.
+	// single means that this is a single-path request rather than a multi-path one, so the status
+	// of its path becomes the status of the whole answer. changes means that the request is a
+	// mutation rather than a lookup.
 	single, changes bool
 
 	flags mcbp.SubdocFlags
@@ -182,8 +182,8 @@ type subdocRule struct {
 	flags         mcbp.SubdocPathFlags
 	documentFlags mcbp.SubdocFlags
 	// changes means that the command is a mutation rather than a lookup. One request can't contain
-	// both kinds. If the value field is set, the command requires a value; otherwise it must not have
-	// one.
+	// both kinds. If the value field is set, the command requires a value; otherwise it must not
+	// have one.
 	changes, value, pathMayBeEmpty bool
 }
 

@@ -28,7 +28,8 @@ type vbucket struct {
 	// copy has assigned or received.
 	high, lastCAS, visible uint64
 	// purged is the purge seqno: the seqno of the newest tombstone that this copy has purged. As in
-	// real engines, a new replica doesn't inherit the purge seqno of the copy that it is filled from.
+	// real engines, a new replica doesn't inherit the purge seqno of the copy that it is filled
+	// from.
 	purged uint64
 	// checkpoint imitates the checkpoint of a real engine. It is only used to report statistics.
 	checkpoint checkpoint
@@ -37,9 +38,9 @@ type vbucket struct {
 	// snapEnd.
 	snapStart, snapEnd uint64
 	// promotedAt is the copy's high seqno at the moment when it became active, and promotedFrom is
-	// the end of its last complete snapshot at that moment. They reproduce a detail of real engines:
-	// until the new active's first change, its header on disk still records promotedFrom as the start
-	// of the current snapshot.
+	// the end of its last complete snapshot at that moment. They reproduce a detail of real
+	// engines: until the new active's first change, its header on disk still records promotedFrom
+	// as the start of the current snapshot.
 	promotedFrom, promotedAt uint64
 	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
 	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the
@@ -80,11 +81,11 @@ type vbucket struct {
 	durability durability
 	writers    map[uint64]*syncWrite
 	// nonResident and unknownUpTo are set if the copy was built from a file snapshot instead of by
-	// DCP. A real engine then has the snapshot's documents only on disk, and these fields imitate the
-	// effects:
+	// DCP. A real engine then has the snapshot's documents only on disk, and these fields imitate
+	// the effects:
 	//   - nonResident is the number of those documents, for statistics.
-	//   - unknownUpTo is the snapshot's high seqno, if the bucket uses value eviction. Clients can't
-	//     find the documents up to that seqno; see [vbucket.visibleVersion].
+	//   - unknownUpTo is the snapshot's high seqno, if the bucket uses value eviction. Clients
+	//     can't find the documents up to that seqno; see [vbucket.visibleVersion].
 	nonResident int
 	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.

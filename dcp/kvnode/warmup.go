@@ -37,9 +37,9 @@ type warmup struct {
 	// transaction is damaged, in which case the newest writes may be missing.
 	clean     bool
 	shortened error
-	// unsaved means that a disk write failed when the warm-up tried to save the vbuckets' states. As
-	// in real engines, the bucket then refuses ENABLE_TRAFFIC until it has been unloaded and loaded
-	// again.
+	// unsaved means that a disk write failed when the warm-up tried to save the vbuckets' states.
+	// As in real engines, the bucket then refuses ENABLE_TRAFFIC until it has been unloaded and
+	// loaded again.
 	unsaved atomic.Bool
 
 	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is

@@ -24,8 +24,8 @@ const metaExtras = 24
 
 const (
 	// metaAccept and metaNewCAS are option bits of a *_WITH_META request. metaNewCAS gives the
-	// document a new CAS instead of the one in the request. Which bits are allowed depends on how the
-	// bucket resolves conflicts:
+	// document a new CAS instead of the one in the request. Which bits are allowed depends on how
+	// the bucket resolves conflicts:
 	//
 	//   - By last write wins: at least one of the two must be set.
 	//   - By revision number: metaAccept must not be set.
@@ -40,10 +40,10 @@ const (
 const statusInvalidCAS mcbp.Status = 0x0f
 
 const (
-	// casStrategy is the bucket parameter that guards against a CAS from the future; a CAS is also a
-	// timestamp. If the parameter is "error", a *_WITH_META request is refused if its CAS is at least
-	// maxCASLead ahead of the clock, even if the request asks for a new CAS. Documents that arrive by
-	// DCP are not checked.
+	// casStrategy is the bucket parameter that guards against a CAS from the future; a CAS is also
+	// a timestamp. If the parameter is "error", a *_WITH_META request is refused if its CAS is at
+	// least maxCASLead ahead of the clock, even if the request asks for a new CAS. Documents that
+	// arrive by DCP are not checked.
 	casStrategy = "hlc_invalid_strategy"
 	maxCASLead  = 65 * time.Minute
 )

@@ -13,9 +13,9 @@ type CreatedCollection struct {
 	MaxTTL    uint32
 	HasMaxTTL bool
 
-	// slots is the event's FlatBuffers vtable without its header. For each field, it has the field's
-	// offset in the table, or 0 if the field has its default value. nonZero is the offset of a
-	// non-zero byte in the collection ID, which Exempt reuses as a boolean true.
+	// slots is the event's FlatBuffers vtable without its header. For each field, it has the
+	// field's offset in the table, or 0 if the field has its default value. nonZero is the offset
+	// of a non-zero byte in the collection ID, which Exempt reuses as a boolean true.
 	slots   []byte
 	nonZero uint16
 }

@@ -16,8 +16,8 @@ const (
 	// quiet is how long a direction must be idle before it releases the memory of its buffer.
 	quiet = time.Second
 	// streamFrom decides how an incomplete frame is forwarded. If at least this many of its bytes
-	// have yet to be read, they are passed on as they arrive, even if the whole frame would fit into
-	// the buffer. Otherwise the relay normally waits for the whole frame.
+	// have yet to be read, they are passed on as they arrive, even if the whole frame would fit
+	// into the buffer. Otherwise the relay normally waits for the whole frame.
 	streamFrom = 64 << 10
 )
 

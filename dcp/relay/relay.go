@@ -265,12 +265,12 @@ type Decider interface {
 	// before the batch has already been written to the other side.
 	//
 	// Decide may change the frames' bodies in place. An error response with a body longer than
-	// [MaxAskBody] is an exception: it comes in a batch of its own, as a bare header, and the verdict
-	// applies to the whole frame.
+	// [MaxAskBody] is an exception: it comes in a batch of its own, as a bare header, and the
+	// verdict applies to the whole frame.
 	//
 	// The frames are only valid during the call. If Decide returns an error, the relay stops with
-	// that error and forwards nothing of the batch. It then never reuses the frames or the verdicts,
-	// in case Decide has handed them to a goroutine that is still reading them.
+	// that error and forwards nothing of the batch. It then never reuses the frames or the
+	// verdicts, in case Decide has handed them to a goroutine that is still reading them.
 	//
 	// Calls for one side come in order, but calls for the two sides may overlap. Decide must return
 	// when ctx ends, which happens as soon as the relay fails.

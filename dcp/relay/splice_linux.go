@@ -38,7 +38,8 @@ type splicer struct {
 	unusable bool // the kernel refused, and would again
 
 	// These fields pass arguments and results to and from the callbacks that we give to
-	// syscall.RawConn. A new closure for each call would allocate, so the callbacks are created once.
+	// syscall.RawConn. A new closure for each call would allocate, so the callbacks are created
+	// once.
 	want     int
 	done     int
 	err      error

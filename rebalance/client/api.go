@@ -175,9 +175,9 @@ type AddedBack struct {
 	// DiscardDiverged means that the next rebalance may delete copies with data that
 	// their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// Diverged is a message that says how many changes the node's copies have that the active copies
-	// lack. It only covers buckets whose copies a rebalance has already compared. The status has the
-	// same numbers in structured form.
+	// Diverged is a message that says how many changes the node's copies have that the active
+	// copies lack. It only covers buckets whose copies a rebalance has already compared. The status
+	// has the same numbers in structured form.
 	Diverged string `json:"diverged,omitempty"`
 }
 
@@ -240,12 +240,12 @@ type Managers struct {
 	// endpoints. It is empty if etcd doesn't report its members.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`
 	// EmptyStore warns that this manager's store is probably the wrong one or has been wiped: the
-	// store has no buckets, and all agents reject this manager. The cluster may already have another
-	// leader.
+	// store has no buckets, and all agents reject this manager. The cluster may already have
+	// another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
 	// LostButAnswering lists nodes that were declared lost in a disaster recovery in the last 30
-	// days, but whose addresses accept connections again. That is dangerous if it is the old machine:
-	// clients that reach it read old data, and their writes are lost.
+	// days, but whose addresses accept connections again. That is dangerous if it is the old
+	// machine: clients that reach it read old data, and their writes are lost.
 	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
 	// Strays are managers that are running, but don't belong to the cluster. They are not in
 	// Standbys.
@@ -285,8 +285,8 @@ type EtcdMember struct {
 	Endpoint string `json:"endpoint"`
 	Version  string `json:"version,omitempty"`
 	// Problem says why the etcd member can't be used. The flags identify two problems: Full means
-	// that etcd has no space left, and Outdated means that the member's etcd version is too old to be
-	// supported.
+	// that etcd has no space left, and Outdated means that the member's etcd version is too old to
+	// be supported.
 	Problem  string `json:"problem,omitempty"`
 	Full     bool   `json:"full,omitempty"`
 	Outdated bool   `json:"outdated,omitempty"`

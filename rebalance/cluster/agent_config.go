@@ -24,9 +24,9 @@ type AgentConfig struct {
 	// whose connections applications can't use up.
 	Local string
 	// LocalTLS is the host:port of one of the engine's TLS ports on this machine. If it is set, the
-	// agent doesn't report a newly started engine as up until a TLS handshake on that port succeeds.
-	// The plain-text port in the field Local can't show that, because it responds even before the
-	// engine has its certificate.
+	// agent doesn't report a newly started engine as up until a TLS handshake on that port
+	// succeeds. The plain-text port in the field Local can't show that, because it responds even
+	// before the engine has its certificate.
 	LocalTLS string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent
 	// reports the machine's memory, and the free space of the disks that hold the buckets. That
@@ -76,12 +76,13 @@ type AgentConfig struct {
 	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
-	// AfterAdmission is called when the agent has enabled client traffic on a bucket, before it tells
-	// the manager. It may be nil.
+	// AfterAdmission is called when the agent has enabled client traffic on a bucket, before it
+	// tells the manager. It may be nil.
 	//
-	// Use it to protect applications from outdated data. A restarted engine serves reads, touches and
-	// deletions even before traffic is enabled, while its copies may still be outdated. A program can
-	// therefore block access to an engine when it restarts, and lift the block in this callback.
+	// Use it to protect applications from outdated data. A restarted engine serves reads, touches
+	// and deletions even before traffic is enabled, while its copies may still be outdated. A
+	// program can therefore block access to an engine when it restarts, and lift the block in this
+	// callback.
 	//
 	// Calls may overlap. If the agent dies just after it has enabled traffic, the callback is never
 	// called.

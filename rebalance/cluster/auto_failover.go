@@ -37,9 +37,10 @@ type AutoFailoverSettings struct {
 	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt:
 	// 1 s to 24 h, by default 1 min, or [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
-	// AddBackAfter turns on the automatic return of nodes that were failed over automatically. It is
-	// how long such a node must be healthy before the manager adds it back: 1 s to 24 h, or [Never],
-	// the default. The delay doubles with each further failover of the same node within a day.
+	// AddBackAfter turns on the automatic return of nodes that were failed over automatically. It
+	// is how long such a node must be healthy before the manager adds it back: 1 s to 24 h, or
+	// [Never], the default. The delay doubles with each further failover of the same node within a
+	// day.
 	//
 	// Setting AddBackAfter has a second effect, which gives engines time to restart. An engine that
 	// is warming up or shutting down is not failed over until it has been down for 2 min.
@@ -118,8 +119,8 @@ type Incident struct {
 	// nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Planned means that the nodes were not faulty: they asked to hand over their active vbuckets
-	// before a clean stop, and the failover was part of that. If Refused is set too, the handover was
-	// declined or not completed.
+	// before a clean stop, and the failover was part of that. If Refused is set too, the handover
+	// was declined or not completed.
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
@@ -142,9 +143,9 @@ type AutoFailoverDecision struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
 	Reason string `json:"reason,omitempty"`
-	// Waiting lists the buckets for which the failover was refused as unsafe. They wait for the nodes
-	// to return, while the nodes are failed over in all other buckets. Waiting is empty if the
-	// failover was refused for the whole cluster.
+	// Waiting lists the buckets for which the failover was refused as unsafe. They wait for the
+	// nodes to return, while the nodes are failed over in all other buckets. Waiting is empty if
+	// the failover was refused for the whole cluster.
 	Waiting []string  `json:"waiting,omitempty"`
 	At      time.Time `json:"at"`
 }

@@ -8,8 +8,8 @@ import (
 
 // BackupAttempt is what a backup command reports to the manager about one bucket.
 type BackupAttempt struct {
-	// Complete is set if the backup has succeeded, and empty if it has failed. Its value is the UUID
-	// of the bucket that was backed up.
+	// Complete is set if the backup has succeeded, and empty if it has failed. Its value is the
+	// UUID of the bucket that was backed up.
 	Complete string `json:"complete,omitempty"`
 	// Error says what went wrong. It is required unless Complete is set.
 	Error string `json:"error,omitempty"`

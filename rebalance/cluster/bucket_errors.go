@@ -17,8 +17,8 @@ var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 type AdoptIncompleteError struct {
 	Bucket string
 	Nodes  []string
-	// Without lists the nodes that the caller chose to ignore, with rebalance.AdoptWithout. They are
-	// not included in Nodes, which lists the remaining nodes that did not respond.
+	// Without lists the nodes that the caller chose to ignore, with rebalance.AdoptWithout. They
+	// are not included in Nodes, which lists the remaining nodes that did not respond.
 	Without []string
 }
 

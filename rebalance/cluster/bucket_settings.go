@@ -21,9 +21,9 @@ type BucketSettings struct {
 	// MaxTTL is the longest time that a document may live, unless its collection has a limit of its
 	// own. It is a duration, or "none", which is the default.
 	//
-	// Setting or lowering MaxTTL can also make existing documents expire. When an engine builds a new
-	// copy of a vbucket, it applies the current limit to every document that it receives, including
-	// old ones.
+	// Setting or lowering MaxTTL can also make existing documents expire. When an engine builds a
+	// new copy of a vbucket, it applies the current limit to every document that it receives,
+	// including old ones.
 	MaxTTL Lifetime `json:"max_ttl,omitempty"`
 	// MinDurability raises every write to at least this level: none (the default), majority,
 	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only support the first

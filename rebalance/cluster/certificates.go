@@ -13,8 +13,8 @@ type CertificateExpiry struct {
 	Key string `json:"key"`
 	// At is the earliest expiry time of any certificate in the chain.
 	At time.Time `json:"at"`
-	// CA names the certificate authority whose certificate is the first in the chain to expire. It is
-	// empty if the leaf certificate expires first.
+	// CA names the certificate authority whose certificate is the first in the chain to expire. It
+	// is empty if the leaf certificate expires first.
 	CA string `json:"ca,omitempty"`
 	// Fingerprint is the SHA-256 hash of the certificate that expires first, in hexadecimal.
 	Fingerprint string `json:"fingerprint"`

@@ -33,9 +33,9 @@ type Config struct {
 	// default, a listed node that was removed with rebalance.Cluster.RemoveNode is added again.
 	// With KeepRemoved, it stays out of the cluster until you change its entry in Nodes.
 	KeepRemoved bool
-	// NodesOnlySeed restricts the use of Config.Nodes to setting up a new cluster. Once the store has
-	// had a bucket, rebalance.Open ignores that list. rebalance.Cluster.Reconfigure always ignores
-	// it.
+	// NodesOnlySeed restricts the use of Config.Nodes to setting up a new cluster. Once the store
+	// has had a bucket, rebalance.Open ignores that list. rebalance.Cluster.Reconfigure always
+	// ignores it.
 	//
 	// Set NodesOnlySeed if there are standby managers, because a standby's list of nodes may be
 	// outdated by the time it becomes the leader.
@@ -43,8 +43,8 @@ type Config struct {
 	// DiskSpace maps a node's name to the disk space available for its buckets' files, in bytes.
 	// Before a rebalance, the manager checks that the nodes have room for their new copies. Unlike
 	// embedded nodes, real KV engines don't report their free space, so the check relies on this
-	// field or on the node's agent, which measures the disk. If both are available, the lower figure
-	// is used.
+	// field or on the node's agent, which measures the disk. If both are available, the lower
+	// figure is used.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials
@@ -60,15 +60,15 @@ type Config struct {
 	// Mechanisms are the SASL mechanisms to use, preferred first; see [kv.Endpoint].
 	// Empty means all.
 	Mechanisms []kv.Mechanism
-	// AllowPlainAuth allows sending the password over an unencrypted connection. It is required even
-	// for connections to the local machine.
+	// AllowPlainAuth allows sending the password over an unencrypted connection. It is required
+	// even for connections to the local machine.
 	AllowPlainAuth bool
 	// Dial opens all connections, and must return soon after its context ends. Nil means a
 	// net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// LookupHost resolves a host name, like [net.Resolver.LookupHost]. While lookups are slow or
-	// fail, the cluster keeps using the last known addresses. Each lookup has a timeout of 30 s, and
-	// may still be running after the cluster is closed.
+	// fail, the cluster keeps using the last known addresses. Each lookup has a timeout of 30 s,
+	// and may still be running after the cluster is closed.
 	//
 	// If LookupHost is nil, the system's resolver is used. But if it is nil and Dial is set, no
 	// lookups are made, and Dial is passed the host names.
@@ -76,26 +76,27 @@ type Config struct {
 	// Store keeps the manager's state, such as the members and the vbucket maps. The caller closes
 	// it.
 	//
-	// Nil means an in-memory store, which is lost when the cluster is closed. Don't use that if nodes
-	// have agents: an agent only accepts a new manager that has the previous manager's stored state.
+	// Nil means an in-memory store, which is lost when the cluster is closed. Don't use that if
+	// nodes have agents: an agent only accepts a new manager that has the previous manager's stored
+	// state.
 	//
-	// If the store grants leadership through a lease (see [store.Leased]), every node needs an agent,
-	// and the manager stops when it loses the lease.
+	// If the store grants leadership through a lease (see [store.Leased]), every node needs an
+	// agent, and the manager stops when it loses the lease.
 	Store store.Store
-	// DivergedFolder is where the manager backs up data before it deletes a diverged copy, that is, a
-	// copy of a vbucket with changes that no other copy has. If DivergedFolder is empty, the manager
-	// doesn't back those changes up.
+	// DivergedFolder is where the manager backs up data before it deletes a diverged copy, that is,
+	// a copy of a vbucket with changes that no other copy has. If DivergedFolder is empty, the
+	// manager doesn't back those changes up.
 	//
 	// It only applies to nodes without an agent. An agent saves its node's changes itself, next to
 	// its own state file.
 	DivergedFolder string
-	// Supersede lets this manager take over with a store that may be outdated, such as a copy of the
-	// previous manager's store file. Without Supersede, the nodes' agents refuse to follow such a
-	// manager.
+	// Supersede lets this manager take over with a store that may be outdated, such as a copy of
+	// the previous manager's store file. Without Supersede, the nodes' agents refuse to follow such
+	// a manager.
 	//
-	// With it, the store is treated as if it had been restored with store.Restore. Before the manager
-	// changes a bucket, it checks whether the bucket's nodes have a newer map than the store. If they
-	// do, call rebalance.Cluster.Adopt to update the store.
+	// With it, the store is treated as if it had been restored with store.Restore. Before the
+	// manager changes a bucket, it checks whether the bucket's nodes have a newer map than the
+	// store. If they do, call rebalance.Cluster.Adopt to update the store.
 	Supersede bool
 	// Log gets one line per state change; nil discards them. Its handler must not block, because
 	// the work that logs a line waits for it.
@@ -138,9 +139,9 @@ type Config struct {
 	JanitorInterval time.Duration
 	// Retry restarts failed rebalances automatically.
 	Retry RetryConfig
-	// AutoFailover configures the automatic failover of nodes that stay down. It requires an agent on
-	// every node. A call to rebalance.Cluster.SetAutoFailover overrides these settings until you next
-	// change them here.
+	// AutoFailover configures the automatic failover of nodes that stay down. It requires an agent
+	// on every node. A call to rebalance.Cluster.SetAutoFailover overrides these settings until you
+	// next change them here.
 	AutoFailover AutoFailoverSettings
 	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1,000,000. 0 means 20,000
 	// events, which take about 10 MB.
@@ -182,9 +183,9 @@ type Limits struct {
 	// on the bucket have left unanswered. After that time, the connections of those commands are
 	// closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is the timeout for the first phase of a rebalance, failover or repair, which fences off
-	// earlier operations on the bucket. The operation sends a new, higher epoch number to all the
-	// bucket's nodes, which from then on refuse commands with a lower one. Default 30 s.
+	// Prepare is the timeout for the first phase of a rebalance, failover or repair, which fences
+	// off earlier operations on the bucket. The operation sends a new, higher epoch number to all
+	// the bucket's nodes, which from then on refuse commands with a lower one. Default 30 s.
 	//
 	// This phase also closes the connections of any DCP takeovers that an earlier operation has
 	// abandoned. To leave enough time for that, the actual timeout is never less than
@@ -194,9 +195,9 @@ type Limits struct {
 	Query time.Duration
 	// Apply is how long a node may take for one phase of a repair. Default 5 min.
 	//
-	// The default works differently for the phase that backs up diverged copies, whose changes exist
-	// on no other copy. If Apply is zero, that backup may take any time, and only times out after 5
-	// min without progress. If you set Apply, it limits the backup's total time.
+	// The default works differently for the phase that backs up diverged copies, whose changes
+	// exist on no other copy. If Apply is zero, that backup may take any time, and only times out
+	// after 5 min without progress. If you set Apply, it limits the backup's total time.
 	Apply time.Duration
 	// Ready is how long a node may take to create a bucket and load it. By default there is no
 	// overall limit, and the wait only times out after 60 s without progress.
@@ -253,12 +254,12 @@ type Management struct {
 	// Advertise is the host:port that clients are given, if it differs from Listen. It is required
 	// if Listen is a wildcard address.
 	Advertise string
-	// TLS provides the management port's server certificate. If it is nil, the port falls back on the
-	// certificate that the manager uses to connect to the nodes, if there is one. The port only uses
-	// TLS if the nodes do.
+	// TLS provides the management port's server certificate. If it is nil, the port falls back on
+	// the certificate that the manager uses to connect to the nodes, if there is one. The port only
+	// uses TLS if the nodes do.
 	TLS *tls.Config
-	// Disabled stops the manager from serving the management port. Cluster maps then point clients at
-	// port 8091 on each node (18091 with TLS), which another program has to serve.
+	// Disabled stops the manager from serving the management port. Cluster maps then point clients
+	// at port 8091 on each node (18091 with TLS), which another program has to serve.
 	Disabled bool
 	// External is the host:port of the management port as it is advertised to clients that use the
 	// nodes' external addresses: see [Node].External. If it is empty, those clients are given the
@@ -294,21 +295,21 @@ type MoveLimits struct {
 	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as
 	// progress. Default 2 min.
 	Persistence time.Duration
-	// Takeover is how long a DCP takeover may go without progress, that is, without the new active's
-	// seqno advancing. Default 2 min.
+	// Takeover is how long a DCP takeover may go without progress, that is, without the new
+	// active's seqno advancing. Default 2 min.
 	//
 	// This is only a backstop, because the replication that carries out the takeover has a stricter
-	// timeout of its own. The backstop is needed if the replication's response is lost, or if the old
-	// active stays short of memory.
+	// timeout of its own. The backstop is needed if the replication's response is lost, or if the
+	// old active stays short of memory.
 	Takeover time.Duration
 	// State is the timeout for changing the state of a copy, for deleting a copy, and for writing a
 	// vbucket's new chain to the store. Default 2 min.
 	State time.Duration
 	// Stream is the timeout for opening or closing a DCP stream. Default 11 min.
 	//
-	// This is only a backstop, because the replication that owns the stream has stricter timeouts of
-	// its own. The backstop is needed if the replication's response is lost, or if the producer stays
-	// short of memory.
+	// This is only a backstop, because the replication that owns the stream has stricter timeouts
+	// of its own. The backstop is needed if the replication's response is lost, or if the producer
+	// stays short of memory.
 	Stream time.Duration
 	// Missing is how long the DCP producer may keep reporting that a move's connection or stream
 	// doesn't exist, before the move fails. Such a report is normal for a moment after connecting.

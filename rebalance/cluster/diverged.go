@@ -100,7 +100,8 @@ type KeptPromotion struct {
 	Node string `json:"node"`
 	// VBuckets selects the copies to promote. If it is empty, each of the node's diverged copies is
 	// compared with its active, and is promoted if it has more changes of its own. For example, a
-	// copy is promoted if it has 10 changes that the active lacks, and lacks only 3 of the active's.
+	// copy is promoted if it has 10 changes that the active lacks, and lacks only 3 of the
+	// active's.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 	// Confirm must be set for the promotion to go ahead. It accepts that clients will no longer see
 	// the changes that exist only on the current actives.

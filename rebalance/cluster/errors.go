@@ -255,8 +255,8 @@ type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
 	Status string
-	// Waited is how long the move kept polling in the hope of a usable status. It is 0 if the status
-	// wasn't one that clears up by itself, so that the move failed at once.
+	// Waited is how long the move kept polling in the hope of a usable status. It is 0 if the
+	// status wasn't one that clears up by itself, so that the move failed at once.
 	Waited time.Duration
 }
 

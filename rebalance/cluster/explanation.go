@@ -66,8 +66,8 @@ type HistoryBranch struct {
 
 // ExplainedStream is the replication of one copy.
 type ExplainedStream struct {
-	// From is the node that feeds the copy, or should feed it. If the stream is down, Live is false,
-	// Problem says why, and RetryAt is the time of the next attempt to open it, if known.
+	// From is the node that feeds the copy, or should feed it. If the stream is down, Live is
+	// false, Problem says why, and RetryAt is the time of the next attempt to open it, if known.
 	From    string    `json:"from"`
 	Live    bool      `json:"live"`
 	Problem string    `json:"problem,omitempty"`

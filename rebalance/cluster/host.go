@@ -29,8 +29,9 @@ type ConnectionPool struct {
 
 // NodeWarning describes a problem that needs attention, although the affected node still works.
 type NodeWarning struct {
-	// Node is the node that the warning is about. A warning about the manager's management port names
-	// the node on the same machine as the manager. Node is only empty if there is no such node.
+	// Node is the node that the warning is about. A warning about the manager's management port
+	// names the node on the same machine as the manager. Node is only empty if there is no such
+	// node.
 	Node string      `json:"node"`
 	Kind WarningKind `json:"kind"`
 	// Subkind narrows down Kind. For example, a [WarningConfiguration] may have the subkind

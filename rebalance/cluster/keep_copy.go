@@ -31,8 +31,8 @@ type DeletedDocuments struct {
 	// Node is the node whose copies were kept, and from which the documents were deleted.
 	Node      string `json:"node"`
 	Documents int    `json:"documents"`
-	// Machine and Folder are the host and the folder in which the keys of the deleted documents were
-	// saved. See [SavedChanges] for which host that is.
+	// Machine and Folder are the host and the folder in which the keys of the deleted documents
+	// were saved. See [SavedChanges] for which host that is.
 	Machine string `json:"machine"`
 	Folder  string `json:"folder"`
 	// Keys maps each collection, named as SCOPE.COLLECTION, to the path of a file in Folder. That

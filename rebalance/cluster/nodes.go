@@ -133,8 +133,8 @@ const (
 	// NodeSlow means that the node is still sending data, but hasn't answered a request for as long
 	// as the timeout [Limits].Frozen. The node counts as up.
 	NodeSlow NodeProblem = "slow"
-	// NodeWarmingUp means that the node is loading a bucket from disk. Such a node normally counts as
-	// down. The exception is a node that is about to join or rejoin the cluster, and is already
+	// NodeWarmingUp means that the node is loading a bucket from disk. Such a node normally counts
+	// as down. The exception is a node that is about to join or rejoin the cluster, and is already
 	// serving its other buckets.
 	NodeWarmingUp NodeProblem = "warming_up"
 	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a
@@ -271,7 +271,8 @@ type NodeDownError struct {
 	Problem NodeProblem
 	Reason  string
 	// Err is the error that the operation got from the node. It is nil if the operation was refused
-	// before it tried to use the node. Err is not part of the message that the Error method returns.
+	// before it tried to use the node. Err is not part of the message that the Error method
+	// returns.
 	Err error
 }
 

@@ -7,8 +7,9 @@ type HealthProblem struct {
 	// Nodes are the nodes that have the problem. It is empty if the problem can't be attributed to
 	// particular nodes.
 	Nodes []string `json:"nodes,omitempty"`
-	// IsManagement means that the problem is with the manager's HTTP port for clients, and not with a
-	// KV engine. If a node runs on the same machine as the leading manager, Nodes names that node.
+	// IsManagement means that the problem is with the manager's HTTP port for clients, and not with
+	// a KV engine. If a node runs on the same machine as the leading manager, Nodes names that
+	// node.
 	IsManagement bool `json:"management,omitempty"`
 	// Text describes the problem in a sentence.
 	Text string `json:"text"`
@@ -41,8 +42,8 @@ const (
 	// ProblemSettings means that engines run the bucket with other settings than the stored ones.
 	ProblemSettings ProblemKind = "settings"
 	// ProblemTombstones means that an ephemeral bucket has little room left for documents, because
-	// its memory is full of tombstones or of the records that durable writes leave behind. The engine
-	// can't evict either kind until it is older than [BucketSettings].TombstoneAge.
+	// its memory is full of tombstones or of the records that durable writes leave behind. The
+	// engine can't evict either kind until it is older than [BucketSettings].TombstoneAge.
 	ProblemTombstones ProblemKind = "tombstones"
 	// ProblemCollections means that the bucket's nodes can't agree on its collections.
 	ProblemCollections ProblemKind = "collections"

@@ -31,9 +31,9 @@ type Progress struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Items counts the documents to be copied by all moves planned so far.
 	Items Amount `json:"items"`
-	// Bytes measures the data that the moves have transferred so far, in Bytes.Done. There is no way
-	// to know the final total, because engines don't report the size of a vbucket. So Bytes.Total
-	// just repeats Bytes.Done, and Bytes.Known is never [Counted].
+	// Bytes measures the data that the moves have transferred so far, in Bytes.Done. There is no
+	// way to know the final total, because engines don't report the size of a vbucket. So
+	// Bytes.Total just repeats Bytes.Done, and Bytes.Known is never [Counted].
 	Bytes Amount `json:"bytes"`
 	// Rate is averaged over the last two minutes, or over the last twenty moves if they
 	// took longer.
@@ -121,8 +121,8 @@ type MoveStatus struct {
 	Bucket string `json:"bucket"`
 	VB     uint16 `json:"vb"`
 	// From is the node that had the active before the move, or empty if there was no active. To is
-	// the node that will have it afterwards. If the move only changes replicas, To is the node of the
-	// first new replica.
+	// the node that will have it afterwards. If the move only changes replicas, To is the node of
+	// the first new replica.
 	From string `json:"from"`
 	To   string `json:"to"`
 	// Step is the move's current step, empty before the first one. Since is when that step began.

@@ -22,8 +22,8 @@ type JanitorReport struct {
 // JanitorBucketReport says what the janitor did with one bucket, and what it could not do.
 type JanitorBucketReport struct {
 	Name string `json:"name"`
-	// Epoch is the fencing number that this janitor run sent with its commands. A node that has seen
-	// it refuses the commands of earlier operations. It is 0 if nothing had to change.
+	// Epoch is the fencing number that this janitor run sent with its commands. A node that has
+	// seen it refuses the commands of earlier operations. It is 0 if nothing had to change.
 	Epoch uint64 `json:"epoch"`
 	// Chains, States, Deletions and Streams count the janitor's changes: the chains that it changed
 	// in the map, the copies whose state it set, the copies that it deleted, and the streams that
@@ -90,9 +90,9 @@ func (e *JanitorError) Unwrap() []error { return e.Errs }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
-	// Nodes are the nodes to fail over. Include every node that doesn't respond. An unresponsive node
-	// that stays in the cluster might have the most up-to-date copy of a vbucket. The manager can't
-	// check that, so the failover skips any vbucket whose outcome depends on it.
+	// Nodes are the nodes to fail over. Include every node that doesn't respond. An unresponsive
+	// node that stays in the cluster might have the most up-to-date copy of a vbucket. The manager
+	// can't check that, so the failover skips any vbucket whose outcome depends on it.
 	Nodes []string `json:"nodes"`
 	// AllowUnsafe accepts data loss. The failover then goes ahead even if a vbucket has no copy on
 	// another node, has only copies that may be incomplete, or has surviving copies that conflict.
@@ -101,13 +101,13 @@ type FailoverRequest struct {
 	// see [WithOrigin].
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Force allows failing over nodes that still work, even if the nodes that would take over are out
-	// of memory or disk space, and so refuse writes.
+	// Force allows failing over nodes that still work, even if the nodes that would take over are
+	// out of memory or disk space, and so refuse writes.
 	Force bool `json:"force,omitempty"`
-	// RiskDurable is a milder form of AllowUnsafe. It allows the failover even if the latest durable
-	// writes may be lost. That can happen if the nodes being failed over form a majority of a
-	// vbucket's chain, because they may have acknowledged a write that no other copy has yet. Every
-	// vbucket must still be left with a copy that is in sync.
+	// RiskDurable is a milder form of AllowUnsafe. It allows the failover even if the latest
+	// durable writes may be lost. That can happen if the nodes being failed over form a majority of
+	// a vbucket's chain, because they may have acknowledged a write that no other copy has yet.
+	// Every vbucket must still be left with a copy that is in sync.
 	RiskDurable bool `json:"risk_durable,omitempty"`
 }
 
@@ -156,9 +156,9 @@ type BucketFailover struct {
 	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with
 	// their data is added back, or a rebalance recreates them empty.
 	Lost []uint16 `json:"lost,omitempty"`
-	// Overruled maps each vbucket whose surviving copies were in conflict to the node whose copy was
-	// made active. The failover only makes that choice if the request allows it. The other copies
-	// keep their data.
+	// Overruled maps each vbucket whose surviving copies were in conflict to the node whose copy
+	// was made active. The failover only makes that choice if the request allows it. The other
+	// copies keep their data.
 	Overruled map[uint16]string `json:"overruled,omitempty"`
 	// HalfBuilt maps each vbucket whose only surviving copy was incomplete to the node with that
 	// copy. The request allowed the loss, so the copy was made active although it lacks documents.
@@ -217,8 +217,8 @@ type UnsafeFailover struct {
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
 	// HandedOver lists, by bucket, the nodes that may still have old copies of the vbuckets that
 	// would be lost. These nodes moved their actives to other nodes and then shut down cleanly, so
-	// their copies lack every write since then. If the failover goes ahead, the vbuckets fall back to
-	// those old copies when the nodes return.
+	// their copies lack every write since then. If the failover goes ahead, the vbuckets fall back
+	// to those old copies when the nodes return.
 	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
@@ -249,8 +249,8 @@ func (e *UnsafeFailover) Losses() string {
 // PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their
 // copies has those changes.
 type PossibleLoss struct {
-	// Since is the start of the period from which changes may be missing. It is [Unwatched] (the Unix
-	// epoch) if the start is unknown.
+	// Since is the start of the period from which changes may be missing. It is [Unwatched] (the
+	// Unix epoch) if the start is unknown.
 	//
 	// In a loss reported by an earlier release, Since may be the zero time. The changes at risk are
 	// then those made just before the copies were lost, or after they were cut off.
@@ -260,10 +260,10 @@ type PossibleLoss struct {
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that only the latest durable writes are at risk, because each vbucket would keep a
-	// copy that is in sync. Even that copy may lack a durable write: the copies being failed over
-	// form a majority of the chain, so they can acknowledge a write without it. To accept this risk,
-	// set [FailoverRequest.RiskDurable].
+	// InSync means that only the latest durable writes are at risk, because each vbucket would keep
+	// a copy that is in sync. Even that copy may lack a durable write: the copies being failed over
+	// form a majority of the chain, so they can acknowledge a write without it. To accept this
+	// risk, set [FailoverRequest.RiskDurable].
 	//
 	// InSync is only set if the loss is a prediction, not once it has happened.
 	InSync bool `json:"in_sync,omitempty"`

@@ -94,9 +94,9 @@ type Report struct {
 	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It
 	// is the ID of the rebalance that failed first.
 	RetryOf string `json:"retry_of,omitempty"`
-	// Failover is only set for a graceful failover, which first moves the actives away and then fails
-	// the nodes over. It is the report of that second part, and is nil if the run did not get that
-	// far.
+	// Failover is only set for a graceful failover, which first moves the actives away and then
+	// fails the nodes over. It is the report of that second part, and is nil if the run did not get
+	// that far.
 	Failover *FailoverReport `json:"failover,omitempty"`
 }
 
@@ -124,8 +124,8 @@ type BucketReport struct {
 	Took         Seconds   `json:"took_s"`
 	// Nodes maps each node to the fraction, from 0 to 1, of that node's moves that were completed.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
-	// Discarded lists the copies that were deleted although they had changes that their actives lack.
-	// A rebalance only does that if the node was added back with rebalance.DiscardDiverged.
+	// Discarded lists the copies that were deleted although they had changes that their actives
+	// lack. A rebalance only does that if the node was added back with rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
 	// Evicts estimates how many documents the bucket has to delete to make room for the new copies.
 	// It is only set for an ephemeral bucket with the [AutoDelete] policy.
@@ -212,8 +212,8 @@ type StepTime struct {
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
-	// By is the method by which the copy was built. It is empty if the node already had a copy, or if
-	// the move ended in the middle of a file transfer.
+	// By is the method by which the copy was built. It is empty if the node already had a copy, or
+	// if the move ended in the middle of a file transfer.
 	By CopyMethod `json:"by,omitempty"`
 	// Bytes is the size of the files, if the copy was built from files.
 	Bytes uint64 `json:"bytes,omitempty"`

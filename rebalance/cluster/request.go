@@ -26,8 +26,8 @@ type Request struct {
 	// A node that still holds a bucket that was not part of the rebalance simply stays in the
 	// cluster. If a node can't be removed for any other reason, the rebalance fails.
 	Remove []string
-	// RebuildOnly makes the rebalance build the missing replicas, and do nothing else. Request.Keep,
-	// Request.Remove and Request.Plan must be empty.
+	// RebuildOnly makes the rebalance build the missing replicas, and do nothing else.
+	// Request.Keep, Request.Remove and Request.Plan must be empty.
 	//
 	// Use it to get durable writes working again quickly after a failover. The new replicas are
 	// spread over the nodes that already hold the bucket, so many disks share the work. That is

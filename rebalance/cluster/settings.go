@@ -129,9 +129,9 @@ type BucketEdit struct {
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Copy sets the method by which future rebalances build new copies of vbuckets.
 	Copy *CopyMethod `json:"copy,omitempty"`
-	// Eviction settles a disagreement between engines; it can't change a bucket's eviction policy. If
-	// the engines run the bucket with different policies, and the store hasn't recorded one yet, set
-	// Eviction to the policy that is correct.
+	// Eviction settles a disagreement between engines; it can't change a bucket's eviction policy.
+	// If the engines run the bucket with different policies, and the store hasn't recorded one yet,
+	// set Eviction to the policy that is correct.
 	Eviction Eviction `json:"eviction,omitempty"`
 
 	BucketSettings
@@ -171,8 +171,8 @@ type BucketChange struct {
 	// clients. It is a subset of Waiting. Such a node may be running, and merely cut off from the
 	// manager.
 	//
-	// The node is flushed when the manager reaches it again. That also erases any writes that it has
-	// acknowledged in the meantime, which are then reported in [BucketStatus].Losses.
+	// The node is flushed when the manager reaches it again. That also erases any writes that it
+	// has acknowledged in the meantime, which are then reported in [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
 	// Limits has warnings about the consequences of the change, such as:
 	//   - restrictions that follow from a new number of replicas, as in [BucketStatus].Limits;

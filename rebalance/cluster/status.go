@@ -19,15 +19,16 @@ type Status struct {
 	// automatically.
 	Returns []Return `json:"returns,omitempty"`
 	// Failbacks lists the nodes to which the manager will automatically move active vbuckets back.
-	// These nodes were never failed over. They lost their actives to other nodes after a crash, or in
-	// an interrupted handover, which moves a node's actives away before a planned shutdown.
+	// These nodes were never failed over. They lost their actives to other nodes after a crash, or
+	// in an interrupted handover, which moves a node's actives away before a planned shutdown.
 	Failbacks []string `json:"failbacks,omitempty"`
 	// Stopping names the nodes that have announced a clean stop of their engine. A node is listed
 	// until it has handed its actives over, or has stopped.
 	Stopping []string `json:"stopping,omitempty"`
 
-	// Incidents lists the automatic failovers of the last day, newest first, including those that the
-	// manager refused to carry out. Older ones stay listed while they need an operator's attention.
+	// Incidents lists the automatic failovers of the last day, newest first, including those that
+	// the manager refused to carry out. Older ones stay listed while they need an operator's
+	// attention.
 	//
 	// A node may also be failed over as part of a planned shutdown. That is only listed if it needs
 	// an operator's attention.
@@ -37,7 +38,8 @@ type Status struct {
 	// before a copy is deleted, to preserve the changes that no other copy has.
 	Saved []SavedChanges `json:"saved,omitempty"`
 	// Deleted lists the documents that were deleted in the last week because they couldn't be read
-	// from disk, newest first. An operator has to allow that with [CopyChoice].AllowLoss. Since 1.1.
+	// from disk, newest first. An operator has to allow that with [CopyChoice].AllowLoss. Since
+	// 1.1.
 	Deleted []DeletedDocuments `json:"deleted,omitempty"`
 
 	// Restoring is set while the restore of a whole cluster from a backup is unfinished. It is
@@ -86,8 +88,8 @@ type Status struct {
 	// Advice says what an operator should do next, one action per entry. Some entries may be
 	// alternatives, of which only one is needed.
 	//
-	// Nodes that are not running, or are out of memory or disk space, are dealt with first. Advice on
-	// failed-over nodes and on missing or lagging replicas follows once all nodes are running.
+	// Nodes that are not running, or are out of memory or disk space, are dealt with first. Advice
+	// on failed-over nodes and on missing or lagging replicas follows once all nodes are running.
 	Advice []Remedy `json:"advice,omitempty"`
 	// Unsafe is set if failing over the nodes that are down would lose data. It names those nodes,
 	// and describes the data. It lists all affected vbuckets, whereas Advice may name only the
@@ -106,9 +108,9 @@ type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Nodes   []string `json:"nodes"`
-	// Serving lists the nodes that missed a flush, and may still be serving the old documents because
-	// they are only cut off from the manager. It is a subset of Nodes, and is empty if the bucket was
-	// deleted. See [BucketChange].Serving.
+	// Serving lists the nodes that missed a flush, and may still be serving the old documents
+	// because they are only cut off from the manager. It is a subset of Nodes, and is empty if the
+	// bucket was deleted. See [BucketChange].Serving.
 	Serving []string `json:"serving,omitempty"`
 }
 
@@ -186,8 +188,8 @@ type BucketStatus struct {
 	// Comparison has the state of the background check that compares the bucket's copies with each
 	// other, and lists the copies that are known to differ or to be unreadable.
 	//
-	// It is nil if there is nothing to report: no such copies are known, and the check is turned off
-	// or the bucket has no replicas.
+	// It is nil if there is nothing to report: no such copies are known, and the check is turned
+	// off or the bucket has no replicas.
 	Comparison *Comparison `json:"comparison,omitempty"`
 }
 
@@ -204,8 +206,8 @@ type MapSummary struct {
 	// Dead counts the vbuckets whose active copy doesn't serve clients, although its engine is
 	// running. There are two possible causes:
 	//   - The engine hasn't loaded the bucket yet.
-	//   - Another node is down, and the manager keeps the copy offline until that node returns or is
-	//     failed over.
+	//   - Another node is down, and the manager keeps the copy offline until that node returns or
+	//     is failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.
@@ -214,14 +216,14 @@ type MapSummary struct {
 	// node has written its replica to disk. This is normal for a moment after a backfill.
 	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
 	// OutOfSync counts the vbuckets that have a running replica that isn't known to be in sync.
-	// Either the replica may lack acknowledged changes, or no recent poll has confirmed that it keeps
-	// up with its active. The copies are polled every 2 s.
+	// Either the replica may lack acknowledged changes, or no recent poll has confirmed that it
+	// keeps up with its active. The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is
 	// running, it counts the vbuckets that a rebalance of all nodes would move.
 	Moving int `json:"moving"`
-	// Planning means that the manager is still working out how many vbuckets would move. Until it has
-	// finished, MapSummary.Moving is 0.
+	// Planning means that the manager is still working out how many vbuckets would move. Until it
+	// has finished, MapSummary.Moving is 0.
 	Planning bool `json:"planning,omitempty"`
 }
 
@@ -241,8 +243,8 @@ type HeldVBucket struct {
 	// vbucket.
 	Cause string `json:"cause,omitempty"`
 	// Node names a node that the janitor must hear from before it can repair the vbucket. If there
-	// are several, it names one that is down, if possible. It is only filled in when the HeldVBucket
-	// is part of a [Status]. Since 1.3.
+	// are several, it names one that is down, if possible. It is only filled in when the
+	// HeldVBucket is part of a [Status]. Since 1.3.
 	Node string `json:"node,omitempty"`
 }
 

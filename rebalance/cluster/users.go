@@ -27,11 +27,11 @@ type User struct {
 // Users are the accounts of applications, sorted by name.
 type Users struct {
 	Users []User `json:"users"`
-	// Behind lists the nodes that haven't confirmed the latest change to the accounts, each with the
-	// reason. These nodes may still accept old passwords and roles.
+	// Behind lists the nodes that haven't confirmed the latest change to the accounts, each with
+	// the reason. These nodes may still accept old passwords and roles.
 	//
-	// A change is only taken into account here once the call that made it has returned. A failed-over
-	// node is only listed while it still serves a bucket.
+	// A change is only taken into account here once the call that made it has returned. A
+	// failed-over node is only listed while it still serves a bucket.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

@@ -54,8 +54,8 @@ type ReplicaDifference struct {
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
-	// Keep recommends whose copy of the vbucket to keep: it names the node with the best copy. It is
-	// empty if that is not known. Since 0.9.
+	// Keep recommends whose copy of the vbucket to keep: it names the node with the best copy. It
+	// is empty if that is not known. Since 0.9.
 	Documents int `json:"documents,omitempty"`
 	// Keep is the node with the vbucket's best copy, or empty if that is not known. Since 0.9.
 	Keep string `json:"keep,omitempty"`
@@ -116,8 +116,8 @@ type DifferingCopies struct {
 	Kind      DifferenceKind `json:"kind"`
 	Documents int            `json:"documents"`
 	Keep      string         `json:"keep,omitempty"`
-	// Outside names a node that has left the vbucket's chain, but whose old copy may be the one with
-	// the correct documents. It is empty if there is no such node. Since 1.0.
+	// Outside names a node that has left the vbucket's chain, but whose old copy may be the one
+	// with the correct documents. It is empty if there is no such node. Since 1.0.
 	Outside string `json:"outside,omitempty"`
 }
 

@@ -25,12 +25,12 @@ import (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port addresses of the nodes to contact first. At least one must answer. For
-	// a while after a restart, a node refuses to open the bucket. If the seeds refuse it, the client
-	// asks them for the addresses of the other nodes, and tries those.
+	// Seeds are the host:port addresses of the nodes to contact first. At least one must answer.
+	// For a while after a restart, a node refuses to open the bucket. If the seeds refuse it, the
+	// client asks them for the addresses of the other nodes, and tries those.
 	//
-	// If the map has external addresses for the nodes, the client uses them, as the SDKs do. But if a
-	// seed is a node's internal address, the client uses the internal addresses.
+	// If the map has external addresses for the nodes, the client uses them, as the SDKs do. But if
+	// a seed is a node's internal address, the client uses the internal addresses.
 	//
 	// The client takes care not to mix up buckets that have the same name in different clusters. At
 	// the start, it waits up to 2 s for all seeds to answer, and fails if they don't all have the

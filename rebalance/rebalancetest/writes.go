@@ -97,10 +97,10 @@ func (k *Kit) checkBucket(ctx context.Context, bucket string, keys []string) (er
 // read returns a document's value, or "" if the document doesn't exist.
 func read(ctx context.Context, client *route.Client, key string) (value string, err error) {
 	err = client.Follow(ctx, key, route.Read, func(ctx context.Context, node *kv.Client, vb uint16) error {
-		// An engine that has just restarted serves reads even if its copy is outdated. But it refuses
-		// writes until the manager enables client traffic. So probe it with a harmless write: replacing
-		// a key that doesn't exist. If the reply is "key not found", the engine is accepting writes,
-		// and its reads can be trusted.
+		// An engine that has just restarted serves reads even if its copy is outdated. But it
+		// refuses writes until the manager enables client traffic. So probe it with a harmless
+		// write: replacing a key that doesn't exist. If the reply is "key not found", the engine is
+		// accepting writes, and its reads can be trusted.
 		if _, err := node.Replace(ctx, vb, "rebalancetest-absent", nil, 0, 0, 0); !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return cmp.Or(err, errors.New("a document that was never written exists"))
 		}

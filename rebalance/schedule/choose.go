@@ -179,9 +179,9 @@ type candidate struct {
 	// idle gives priority to moves on idle nodes. It starts at 0, and drops by 1 for each backfill
 	// that is already running on one of the nodes in this move's backfill.
 	idle int
-	// compaction gives priority to nodes that will soon be due for a compaction, which happens after
-	// a fixed number of takeovers. The fewer takeovers the old and the new active have left until
-	// then, the higher the value. It is 0 if the move doesn't change the active.
+	// compaction gives priority to nodes that will soon be due for a compaction, which happens
+	// after a fixed number of takeovers. The fewer takeovers the old and the new active have left
+	// until then, the higher the value. It is 0 if the move doesn't change the active.
 	compaction int
 	// vb breaks ties.
 	vb    int

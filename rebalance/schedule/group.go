@@ -21,8 +21,8 @@ type group struct {
 	// links identifies the connections over which the backfill copies data, one from the old active
 	// to each node that gets a new copy. Each element is an index into Schedule.links.
 	links []int
-	// seen is the value that Schedule.round had when the group was last queued. It keeps one call of
-	// [Schedule.Next] from queueing the group twice.
+	// seen is the value that Schedule.round had when the group was last queued. It keeps one call
+	// of [Schedule.Next] from queueing the group twice.
 	seen int
 }
 
@@ -103,8 +103,8 @@ type partner struct {
 type member struct {
 	group int32
 	// others lists the rest of the nodes in the group's backfill. It leaves out the node that owns
-	// the index, and the node under which the group is indexed. Unused elements are -1 (the constant
-	// nobody). Three elements are enough for chains of up to four nodes.
+	// the index, and the node under which the group is indexed. Unused elements are -1 (the
+	// constant nobody). Three elements are enough for chains of up to four nodes.
 	others [3]int32
 }
 

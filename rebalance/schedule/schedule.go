@@ -31,9 +31,9 @@ type Limits struct {
 	// MovesPerNode is the most moves in flight that may have the same node as their old or new
 	// active; 0 means 64.
 	//
-	// If you leave it at 0, the rebalance package uses 512 instead, because most moves in flight are
-	// only waiting for disks. If you leave BackfillsPerNode at 0 as well, that package also rebuilds
-	// the replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
+	// If you leave it at 0, the rebalance package uses 512 instead, because most moves in flight
+	// are only waiting for disks. If you leave BackfillsPerNode at 0 as well, that package also
+	// rebuilds the replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have
@@ -84,14 +84,14 @@ type Schedule struct {
 	groups  []group
 	// full records, by node, whether the node has reached its backfill limit.
 	full []bool
-	// links has one counter for each pair of a source and a destination node: the number of backfills
-	// now running between the two. Each [group] knows the indexes of its own pairs.
+	// links has one counter for each pair of a source and a destination node: the number of
+	// backfills now running between the two. Each [group] knows the indexes of its own pairs.
 	links []int
 	// fresh lists the nodes that have regained capacity since the last call of Next, for example
 	// because a backfill has ended. Only moves on these nodes can have become able to start.
 	fresh []int
-	// lost holds the waiting moves of vbuckets that have no active copy. These moves have no data to
-	// copy, so they start first and ignore the limits.
+	// lost holds the waiting moves of vbuckets that have no active copy. These moves have no data
+	// to copy, so they start first and ignore the limits.
 	lost []Move
 	// left is the number of moves that haven't started yet, including those in s.lost.
 	left     int
@@ -115,9 +115,9 @@ type node struct {
 	// has to be compacted.
 	countdown  int
 	compacting bool
-	// initial and remaining measure the node's progress, for [Schedule.Progress]. They count all its
-	// planned moves and its unfinished moves, respectively. Each move is counted once for its old
-	// active and once for its new active, even if those are the same node.
+	// initial and remaining measure the node's progress, for [Schedule.Progress]. They count all
+	// its planned moves and its unfinished moves, respectively. Each move is counted once for its
+	// old active and once for its new active, even if those are the same node.
 	initial, remaining int
 	// partners is an index of the waiting moves that need this node for their backfill. It is keyed
 	// by a second node that the moves need: see [partner].

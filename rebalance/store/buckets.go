@@ -14,8 +14,8 @@ const (
 	// schemaKey holds the schema version of the whole store.
 	//
 	// Replacing the store with an older copy may lower the version. That is harmless, because the
-	// version still matches the records in that copy. If the manager then rebuilds a bucket's records
-	// from the nodes, it raises the version as far as the bucket's settings require.
+	// version still matches the records in that copy. If the manager then rebuilds a bucket's
+	// records from the nodes, it raises the version as far as the bucket's settings require.
 	schemaKey = "schema"
 	// epochKey holds the last epoch that [Buckets.NextEpoch] has allocated.
 	//

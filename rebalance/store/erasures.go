@@ -15,9 +15,9 @@ import (
 
 const (
 	erasuresKey = "erasures"
-	// droppedErasuresKey lists the flushes and bucket deletions that were cancelled because the store
-	// may be outdated: see [Erasure]. They are never carried out, and are only kept to inform the
-	// operator. Releases before 1.3 ignore the key.
+	// droppedErasuresKey lists the flushes and bucket deletions that were cancelled because the
+	// store may be outdated: see [Erasure]. They are never carried out, and are only kept to inform
+	// the operator. Releases before 1.3 ignore the key.
 	droppedErasuresKey = "dropped-erasures"
 )
 

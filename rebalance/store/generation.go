@@ -14,15 +14,15 @@ import (
 const (
 	// generationKey holds the store's generation, the first part of every map's [Version].
 	//
-	// If the store is replaced with an older copy, higher generations than this may already have been
-	// used. A new generation still exceeds them all, for two reasons:
+	// If the store is replaced with an older copy, higher generations than this may already have
+	// been used. A new generation still exceeds them all, for two reasons:
 	//
 	//   - [nextGeneration] derives it from the current time.
-	//   - When the manager rebuilds a bucket's record from the nodes, it calls [Buckets.Renew], which
-	//     also goes beyond the generation of the nodes' map.
+	//   - When the manager rebuilds a bucket's record from the nodes, it calls [Buckets.Renew],
+	//     which also goes beyond the generation of the nodes' map.
 	generationKey = "generation"
-	// copiedKey lists the buckets whose records may be outdated, for example because they come from a
-	// backup. The manager must check such a bucket against its nodes before changing it: see
+	// copiedKey lists the buckets whose records may be outdated, for example because they come from
+	// a backup. The manager must check such a bucket against its nodes before changing it: see
 	// [Buckets.Copied].
 	//
 	// If the store is replaced with an older copy, the list may include a bucket that has already

@@ -10,9 +10,9 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store that has been restored or renewed, which raises
-	// the generation in its maps' [Version]. Programs that only support the first schema version
-	// would publish maps that count as outdated.
+	// renewedFormat is the schema version of a store that has been restored or renewed, which
+	// raises the generation in its maps' [Version]. Programs that only support the first schema
+	// version would publish maps that count as outdated.
 	renewedFormat = 2
 	// erasuresFormat is the schema version of a store that has had an [Erasure], which is a flush
 	// or deletion of a bucket that some nodes still have to carry out. Older programs would never
@@ -32,9 +32,9 @@ const (
 	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket.
 	// Older programs would create a Couchstore bucket on engines that restart.
 	bucketKindsFormat = 6
-	// bucketSettingsFormat is the schema version of a store in which a bucket has used a setting that
-	// was added in release 0.8, such as the maximum TTL. Older programs would reset those settings on
-	// any engine that restarts.
+	// bucketSettingsFormat is the schema version of a store in which a bucket has used a setting
+	// that was added in release 0.8, such as the maximum TTL. Older programs would reset those
+	// settings on any engine that restarts.
 	bucketSettingsFormat = 7
 )
 

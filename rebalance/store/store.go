@@ -115,8 +115,8 @@ type Replicated interface {
 
 // Voter is a server of a [Replicated] store.
 type Voter struct {
-	// Hosts are the host names and IP addresses of the machine that runs this server, without ports.
-	// The manager uses them to tell whether a KV node runs on the same machine.
+	// Hosts are the host names and IP addresses of the machine that runs this server, without
+	// ports. The manager uses them to tell whether a KV node runs on the same machine.
 	Hosts []string
 	Works bool
 }

@@ -8,14 +8,14 @@ import (
 const (
 	// termKey holds the last leadership term that [Buckets.NextTerm] has allocated.
 	//
-	// If the store is replaced with an older copy, the agents may have seen later terms. That doesn't
-	// matter if the copy was installed with [Restore]. Restore raises the store's generation, and
-	// terms are compared by generation first. If the copy was installed in another way, the manager
-	// stops as soon as an agent reports a later term than its own.
+	// If the store is replaced with an older copy, the agents may have seen later terms. That
+	// doesn't matter if the copy was installed with [Restore]. Restore raises the store's
+	// generation, and terms are compared by generation first. If the copy was installed in another
+	// way, the manager stops as soon as an agent reports a later term than its own.
 	termKey = "term"
 	// replacedKey holds a [Replaced] record, which says that another manager has taken over the
-	// agents. The record keeps this store's manager from taking them back after a restart. It has no
-	// effect after [Restore], which starts a new generation of the store.
+	// agents. The record keeps this store's manager from taking them back after a restart. It has
+	// no effect after [Restore], which starts a new generation of the store.
 	//
 	// If the store is replaced with an older copy in some other way, the record may be lost. A
 	// manager can then start on that store, and allocates a new leadership term. The agents still
@@ -37,9 +37,9 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 // obey another manager.
 type Replaced struct {
 	Term Version `json:"term"`
-	// Node names the node whose agent reported that it obeys another manager. Copied is true if that
-	// manager had the same leadership term as ours, which means that it must be using a copy of this
-	// store.
+	// Node names the node whose agent reported that it obeys another manager. Copied is true if
+	// that manager had the same leadership term as ours, which means that it must be using a copy
+	// of this store.
 	Node   string `json:"node"`
 	Copied bool   `json:"copied,omitempty"`
 }

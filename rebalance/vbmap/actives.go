@@ -43,8 +43,8 @@ func (p *plan) placeActives() {
 	f.run(source, sink)
 
 	// Some vbuckets were assigned to the hub vertex rather than to a particular node. The flow only
-	// says how many of them each node gets, not which ones. So make a list in which each node appears
-	// that many times. The loop below gives each of those vbuckets one entry from the list.
+	// says how many of them each node gets, not which ones. So make a list in which each node
+	// appears that many times. The loop below gives each of those vbuckets one entry from the list.
 	var free []int
 	for node, arc := range places {
 		for range f.flowOn(arc) {

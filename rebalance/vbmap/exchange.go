@@ -10,8 +10,8 @@ import "slices"
 // actives and of replicas.
 type exchanges struct {
 	*plan
-	// pairs[a] is the set of nodes to which node a replicates in the plan. Swaps may not make a node
-	// replicate to any others, because that could exceed Params.MaxSlaves. The slice is nil if
+	// pairs[a] is the set of nodes to which node a replicates in the plan. Swaps may not make a
+	// node replicate to any others, because that could exceed Params.MaxSlaves. The slice is nil if
 	// MaxSlaves lets every node replicate to all others.
 	pairs []map[int]bool
 }

@@ -46,11 +46,12 @@ type Params struct {
 	// its data. All else being equal, that node gets the same copies again.
 	Past []Past
 	// OldCopies tells Generate about outdated data that nodes still have. It maps a node's name to
-	// the vbuckets for which the node has data, although it isn't in their chains in Current. Entries
-	// for nodes that aren't in Nodes are ignored.
+	// the vbuckets for which the node has data, although it isn't in their chains in Current.
+	// Entries for nodes that aren't in Nodes are ignored.
 	//
 	// An outdated copy only has to catch up, so Generate prefers it to a copy that is built from
-	// scratch. To reuse more such copies, it will even choose a map from Past that needs more moves.
+	// scratch. To reuse more such copies, it will even choose a map from Past that needs more
+	// moves.
 	//
 	// For a node without an entry, Generate guesses from Past which data the node has kept.
 	OldCopies map[string][]uint16

@@ -38,7 +38,8 @@ func (p *plan) level() {
 type leveller struct {
 	*plan
 	loads []int
-	// uses[a][r] is the number of vbuckets that have their active on node a and a replica on node r.
+	// uses[a][r] is the number of vbuckets that have their active on node a and a replica on node
+	// r.
 	uses []map[int]int
 	// on[n] lists the vbuckets that have a replica on node n. Entries aren't removed when a replica
 	// is moved away, so some may be stale.

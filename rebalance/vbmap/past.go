@@ -199,8 +199,8 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 // that it outweighs all smaller ones together.
 const (
 	pairActive = 1
-	// pairWhole is an extra cost for a copy that must be built from scratch, because the node has no
-	// outdated data of the vbucket.
+	// pairWhole is an extra cost for a copy that must be built from scratch, because the node has
+	// no outdated data of the vbucket.
 	pairWhole   = int64(1) << 20
 	pairToBuild = int64(1) << 40
 )

@@ -37,9 +37,9 @@ type plan struct {
 	// These nodes aren't in its current chain.
 	left [][]int
 
-	// These fields are the plan's result. active[vb] is the node that gets the vbucket's active, and
-	// replica[vb] lists the nodes that get its replicas. replicaNodes[n] lists the nodes to which
-	// node n may replicate.
+	// These fields are the plan's result. active[vb] is the node that gets the vbucket's active,
+	// and replica[vb] lists the nodes that get its replicas. replicaNodes[n] lists the nodes to
+	// which node n may replicate.
 	active       []int
 	replicaNodes [][]int
 	replica      [][]int

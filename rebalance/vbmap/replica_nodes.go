@@ -42,13 +42,14 @@ func (p *plan) chooseReplicaNodes() {
 type relation struct {
 	*plan
 	limit int
-	// uses[a][r] counts the vbuckets that will be active on node a, and for which node r already has
-	// data. The higher it is, the more copying is saved if node a replicates to node r.
+	// uses[a][r] counts the vbuckets that will be active on node a, and for which node r already
+	// has data. The higher it is, the more copying is saved if node a replicates to node r.
 	uses []map[int]int
 	// even[a] is how many replicas node a would send to each of its replica nodes if it spread them
 	// evenly. It is rounded up.
 	even []int
-	// activeNodes[n] counts the nodes that replicate to node n, according to the choices made so far.
+	// activeNodes[n] counts the nodes that replicate to node n, according to the choices made so
+	// far.
 	activeNodes []int
 	// surplus[n] estimates how many replicas node n will get with the choices made so far, minus
 	// the number that it should have. It is negative if the node will get too few.

@@ -9,9 +9,10 @@ const (
 	// replicaUneven is the smallest cost, and only breaks ties in favour of a more even map. It is
 	// charged in two cases:
 	//
-	//   - A new replica gives its node more than an even share of the replicas from one active node.
-	//   - A node gets more than its share of all replicas, and already has more than its share of the
-	//     actives.
+	//   - A new replica gives its node more than an even share of the replicas from one active
+	//     node.
+	//   - A node gets more than its share of all replicas, and already has more than its share of
+	//     the actives.
 	replicaUneven = 1
 	// replicaWhole is an extra cost for a replica that must be built from scratch, because the node
 	// has no outdated data of the vbucket. It comes on top of replicaToBuild.

@@ -11,19 +11,20 @@ import (
 // several smaller ones.
 const (
 	// seatBusy breaks ties in favour of moves that involve fewer nodes. It is charged for promoting
-	// an existing replica, when the node that builds a new copy anyway could have become the active.
+	// an existing replica, when the node that builds a new copy anyway could have become the
+	// active.
 	seatBusy = 1
-	// seatWhole is an extra cost for a copy that must be built from scratch, because the node has no
-	// outdated data of the vbucket. It comes on top of seatToBuild.
+	// seatWhole is an extra cost for a copy that must be built from scratch, because the node has
+	// no outdated data of the vbucket. It comes on top of seatToBuild.
 	seatWhole = int64(1) << 10
 	// seatHandover is the normal cost of changing a vbucket's active. It doesn't apply if server
-	// groups or Params.MaxSlaves restrict where copies may go. Such a change then costs about half as
-	// much as building a copy: see [handoverInGroups].
+	// groups or Params.MaxSlaves restrict where copies may go. Such a change then costs about half
+	// as much as building a copy: see [handoverInGroups].
 	seatHandover = int64(1) << 20
 	// Building a copy.
 	seatToBuild = int64(1) << 32
-	// seatTooMany is the cost of overloading a node. It is charged for a copy beyond the node's fair
-	// share, rounded down.
+	// seatTooMany is the cost of overloading a node. It is charged for a copy beyond the node's
+	// fair share, rounded down.
 	seatTooMany = int64(1) << 44
 	// seatActiveTooMany is like seatTooMany, but for an active beyond the node's fair share. It is
 	// higher, because balancing the actives matters more than balancing the replicas.
@@ -55,11 +56,11 @@ type row struct {
 	// These are the first vertex numbers of two ranges. The vertex of node n is r.node+n. The hub
 	// vertex of server group g is r.hub+g.
 	node, hub int
-	// entry[n] is the number of the edge that leads to node n from its server group's hub vertex. The
-	// flow on that edge says how many of the hub's copies the node gets.
+	// entry[n] is the number of the edge that leads to node n from its server group's hub vertex.
+	// The flow on that edge says how many of the hub's copies the node gets.
 	entry []int
-	// offers[vb] lists the places where a copy of the vbucket could go, each with the edge whose flow
-	// shows whether it did.
+	// offers[vb] lists the places where a copy of the vbucket could go, each with the edge whose
+	// flow shows whether it did.
 	offers [][]offer
 }
 

@@ -255,12 +255,12 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
 		// Changing the active should cost s.handover. But this network can give a vbucket several
-		// actives or none, so the charge is split in two. The old active gets half of it as a bonus if
-		// it stays active, and any other node pays half for becoming active.
+		// actives or none, so the charge is split in two. The old active gets half of it as a bonus
+		// if it stays active, and any other node pays half for becoming active.
 		//
-		// The solver can't handle negative costs, so half is also added to the cost of every copy. That
-		// makes the charge 0 for the old active, s.handover for any other active, and s.handover/2 for
-		// a replica.
+		// The solver can't handle negative costs, so half is also added to the cost of every copy.
+		// That makes the charge 0 for the old active, s.handover for any other active, and
+		// s.handover/2 for a replica.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0

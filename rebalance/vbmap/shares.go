@@ -41,8 +41,8 @@ func roundUp(x float64) int   { return int(math.Ceil(x - 1e-6)) }
 // groupSums has totals over the nodes of each group.
 type groupSums struct {
 	size []int
-	// weight[g] is the total weight of the nodes in group g. actives[g] is the number of actives that
-	// those nodes should have together, which may be a fraction.
+	// weight[g] is the total weight of the nodes in group g. actives[g] is the number of actives
+	// that those nodes should have together, which may be a fraction.
 	weight, actives []float64
 }
 
@@ -82,8 +82,8 @@ func (p *plan) wholeActives(g groupSums) []int {
 		if few >= fewReplicas || roundUp(many)-roundDown(few) <= limit {
 			break
 		}
-		// Move one active from the group with the fewest replicas per node to the group with the most.
-		// A group's replicas belong to the actives in other groups, so this narrows the gap.
+		// Move one active from the group with the fewest replicas per node to the group with the
+		// most. A group's replicas belong to the actives in other groups, so this narrows the gap.
 		_, _, at := extremes(loads,
 			func(group int) bool { return whole[group] > most[group]-g.size[group] },
 			func(group int) bool { return whole[group] < most[group] })
@@ -220,9 +220,9 @@ func (g groupSums) crowdedLoads(replicas int) []float64 {
 		nodes += size
 	}
 	// With three groups and three replicas, each vbucket has one spare replica, which can go to
-	// either of the two groups that don't have its active. A choice covers the spare replicas of one
-	// group's actives. Its extra field is their number, and its first field says how many of them go
-	// to groups[0].
+	// either of the two groups that don't have its active. A choice covers the spare replicas of
+	// one group's actives. Its extra field is their number, and its first field says how many of
+	// them go to groups[0].
 	type choice struct {
 		groups       [2]int
 		extra, first float64

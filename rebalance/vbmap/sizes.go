@@ -17,8 +17,8 @@ const (
 	sizeTolerance = 16
 	// maxSize prevents sums from overflowing.
 	maxSize = int64(1) << 44
-	// mostSizeWork bounds the time spent on evening out the nodes' amounts of data. The search stops
-	// after it has looked at this many nodes and copies in total.
+	// mostSizeWork bounds the time spent on evening out the nodes' amounts of data. The search
+	// stops after it has looked at this many nodes and copies in total.
 	mostSizeWork = 1 << 20
 	// sizeTakers limits the partners for a swap: a node that has too much data only tries this many
 	// of the emptiest nodes.
@@ -135,9 +135,9 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				if slices.Contains(l.replica[vb], to) || l.active[vb] == to || l.costOf(vb, from, to, role)+cost > 0 {
 					continue
 				}
-				// If vb is traded for a vbucket that is smaller by d, one node loses d and the other gains
-				// d, so the gap between them shrinks by 2*d. The ideal partner is therefore smaller than vb
-				// by half the gap.
+				// If vb is traded for a vbucket that is smaller by d, one node loses d and the
+				// other gains d, so the gap between them shrinks by 2*d. The ideal partner is
+				// therefore smaller than vb by half the gap.
 				at, _ := slices.BinarySearchFunc(theirs, l.params.Sizes[vb]-gap/2, func(other int, size int64) int {
 					return cmp.Compare(l.params.Sizes[other], size)
 				})

@@ -32,8 +32,8 @@ type spreader struct {
 	// now, and stays there under the plan.
 	on [][2][]int
 	// kind[vb] assigns each vbucket to a class of similar vbuckets, so that a search only needs to
-	// try one of each class. Vbuckets are in the same class if they have the same current active and
-	// the same type of move: building a copy, only changing the active, or no move at all.
+	// try one of each class. Vbuckets are in the same class if they have the same current active
+	// and the same type of move: building a copy, only changing the active, or no move at all.
 	//
 	// tried[k] is true if the current search has already tried class k.
 	kind  []int

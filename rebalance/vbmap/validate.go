@@ -14,8 +14,8 @@ var (
 	ErrLength = errors.New("wrong chain length")
 	// ErrTwice means that a node appears twice in a chain.
 	ErrTwice = errors.New("the same node appears twice in a chain")
-	// ErrGap means that a chain has an empty slot ([Undefined]) before a node. Empty slots must come
-	// last.
+	// ErrGap means that a chain has an empty slot ([Undefined]) before a node. Empty slots must
+	// come last.
 	ErrGap = errors.New("the chain has an empty slot before an assigned node")
 	// ErrUnknownNode means that a member is not a known node.
 	ErrUnknownNode = errors.New("unknown node in a chain")

@@ -214,7 +214,8 @@ func TestANodeThatWasDownDuringAFlushRaisesNoAlarm(t *testing.T) {
 }
 
 // The restarted engine has no bucket, so the manager loads the bucket to empty it, and unloads it
-// again. Clients have written to other vbuckets by then, so a copy that went missing would be a loss.
+// again. Clients have written to other vbuckets by then, so a copy that went missing would be a
+// loss.
 func TestALateFlushLeavesEmptyCopiesRatherThanNone(t *testing.T) {
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
 		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, Replicas: 1}))

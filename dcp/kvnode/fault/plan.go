@@ -63,9 +63,9 @@ type Plan struct {
 	// nodes maps each link to the nodes at its two ends.
 	nodes map[link]*ends
 	stale staleEnds
-	// issued records the opaques seen in ADD_STREAMs, so that [UnknownOpaque] can invent one that no
-	// manager has used. A manager's opaque consists of the byte 0xff, a 16-bit number, and another
-	// 0xff. issued is a bit set of those numbers.
+	// issued records the opaques seen in ADD_STREAMs, so that [UnknownOpaque] can invent one that
+	// no manager has used. A manager's opaque consists of the byte 0xff, a 16-bit number, and
+	// another 0xff. issued is a bit set of those numbers.
 	issued [1 << 16 / 64]uint64
 }
 
@@ -199,8 +199,8 @@ type Kind uint8
 
 const (
 	// EarlyStreamEnd makes the producer accept the STREAM_REQ and then end the stream at once. The
-	// STREAM_END gives "state changed" as its reason, although the vbucket's state is unchanged. The
-	// consumer never answers the ADD_STREAM.
+	// STREAM_END gives "state changed" as its reason, although the vbucket's state is unchanged.
+	// The consumer never answers the ADD_STREAM.
 	EarlyStreamEnd Kind = iota + 1
 	// LateAnswer is EarlyStreamEnd, except that the consumer answers the ADD_STREAM with success
 	// after the STREAM_END has arrived.
@@ -475,8 +475,8 @@ type staleEnds struct {
 	// opaques holds the opaque of each vbucket's most recently requested stream.
 	opaques map[stream]mcbp.Opaque
 	kept    map[stream]mcbp.Opaque
-	// due lists the closed streams whose original STREAM_END the producer has yet to send. That frame
-	// must be dropped when it comes, even if the delayed substitute has been sent by then.
+	// due lists the closed streams whose original STREAM_END the producer has yet to send. That
+	// frame must be dropped when it comes, even if the delayed substitute has been sent by then.
 	due map[dueEnd]struct{}
 }
 

@@ -63,8 +63,8 @@ type Fault struct {
 	// The script's mu guards the fields below.
 	//   - struck counts how many times the fault has fired.
 	//   - passed is for a [Hold], and counts the frames that have matched its Until field.
-	//   - changed wakes the goroutines that wait for these counts. It is closed and replaced whenever
-	//     either count grows.
+	//   - changed wakes the goroutines that wait for these counts. It is closed and replaced
+	//     whenever either count grows.
 	random  *rand.Rand
 	seen    int
 	struck  int

@@ -200,15 +200,15 @@ type table struct {
 	of     *ruleset
 	who    *identity
 	faults []*Fault
-	// wants says, for each direction and opcode, whether the tap must inspect such frames. idle says,
-	// for each direction, that it need not inspect any.
+	// wants says, for each direction and opcode, whether the tap must inspect such frames. idle
+	// says, for each direction, that it need not inspect any.
 	wants [2][256]bool
 	idle  [2]bool
-	// stale means that one of the rules is a [StaleOpaque]. That action reuses the opaques of earlier
-	// frames, so the tap must remember them.
+	// stale means that one of the rules is a [StaleOpaque]. That action reuses the opaques of
+	// earlier frames, so the tap must remember them.
 	stale bool
-	// watched means that a [Hold] rule may be released by a frame on this connection, so the tap must
-	// report the frames that it lets through.
+	// watched means that a [Hold] rule may be released by a frame on this connection, so the tap
+	// must report the frames that it lets through.
 	watched bool
 }
 
@@ -272,8 +272,8 @@ type observedFrame struct {
 	// unknown.
 	vb int
 	// before is the outdated opaque that [StaleOpaque] would put into this frame. It comes from the
-	// most recent similar frame (see [opaqueKind]) that had a different opaque. hasBefore is false if
-	// there was no such frame.
+	// most recent similar frame (see [opaqueKind]) that had a different opaque. hasBefore is false
+	// if there was no such frame.
 	before    mcbp.Opaque
 	hasBefore bool
 	// firings is set when this frame triggers a rule. It is how many times that rule has fired so
@@ -375,8 +375,8 @@ const (
 // frameHistory is the state from earlier frames that is needed to match the next one.
 type frameHistory struct {
 	// filters means that outgoing frames must be checked, because an earlier fault may require them
-	// to be suppressed. [NoAnswer] suppresses the answer to a request, and [EndStream] the remaining
-	// messages of a stream.
+	// to be suppressed. [NoAnswer] suppresses the answer to a request, and [EndStream] the
+	// remaining messages of a stream.
 	filters atomic.Bool
 
 	mu sync.Mutex

@@ -206,8 +206,8 @@ func (c *bucketsEditCommand) run(s streams) int {
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
 			// An edit may make the store unreadable to older releases. The warning about that is in
-			// change.Limits, which is printed below. Turn off the API client's own warnings, so that it
-			// doesn't appear twice.
+			// change.Limits, which is printed below. Turn off the API client's own warnings, so
+			// that it doesn't appear twice.
 			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
 			return err
 		})
@@ -357,9 +357,9 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
-	// Always add the nodes from the configuration file, because the bucket's map may name nodes that
-	// the store doesn't know yet. By default, serve.Open ignores those nodes if the store is in etcd
-	// and has already been initialised.
+	// Always add the nodes from the configuration file, because the bucket's map may name nodes
+	// that the store doesn't know yet. By default, serve.Open ignores those nodes if the store is
+	// in etcd and has already been initialised.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
 	if err != nil {
 		return err

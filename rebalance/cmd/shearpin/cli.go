@@ -36,8 +36,8 @@ type streams struct {
 	in       io.Reader
 	out, err io.Writer
 	signals  chan os.Signal
-	// cluster identifies the target cluster in confirmation prompts and results. It is only set for a
-	// command that deletes or overwrites data.
+	// cluster identifies the target cluster in confirmation prompts and results. It is only set for
+	// a command that deletes or overwrites data.
 	cluster *clusterName
 }
 
@@ -175,9 +175,9 @@ func run(args []string, s streams) int {
 func (c *commandLine) run(s streams) int {
 	e := effectOf(c.chosen)
 	if e == serves || e == handsOver {
-		// Ignore output errors for these commands. A service should keep running even if its log can't
-		// be written. And a command that has moved this machine's actives to other nodes must still
-		// exit with success, because the caller only reboots the machine if it does.
+		// Ignore output errors for these commands. A service should keep running even if its log
+		// can't be written. And a command that has moved this machine's actives to other nodes must
+		// still exit with success, because the caller only reboots the machine if it does.
 		outliveReaders()
 		return c.chosen.run(s.unchecked())
 	}

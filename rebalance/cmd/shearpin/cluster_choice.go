@@ -42,9 +42,9 @@ type clusterChoice struct {
 	control string
 	// file is the path of a manager's configuration file.
 	//
-	// If that file is inside a folder that "shearpin init" has generated for a whole cluster, folder
-	// is the path of that folder; otherwise it is empty. Such a file was written for another machine,
-	// so its local paths and addresses don't apply on this one.
+	// If that file is inside a folder that "shearpin init" has generated for a whole cluster,
+	// folder is the path of that folder; otherwise it is empty. Such a file was written for another
+	// machine, so its local paths and addresses don't apply on this one.
 	file, folder string
 }
 
@@ -94,9 +94,9 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 // needingFiles is implemented by commands that find their cluster through a configuration file or a
 // cluster folder, and not through the variable SHEARPIN_CONTROL.
 type needingFiles interface {
-	// files returns the path of the configuration file or cluster folder that the command will read,
-	// in the form that --config accepts. It also returns the flags with which the user can select a
-	// different cluster. If that list is nil, this invocation reads no files, and honours
+	// files returns the path of the configuration file or cluster folder that the command will
+	// read, in the form that --config accepts. It also returns the flags with which the user can
+	// select a different cluster. If that list is nil, this invocation reads no files, and honours
 	// SHEARPIN_CONTROL like other commands.
 	files() (config string, choosing []string)
 }

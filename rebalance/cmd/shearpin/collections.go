@@ -38,8 +38,8 @@ func (c *collectionsListCommand) run(s streams) int {
 type collectionArgs struct {
 	Bucket string `arg:"" help:"The bucket."`
 	Name   string `arg:"" help:"A scope such as shop, or a collection such as shop.carts or _default.carts."`
-	// unchanged is the message to print if the command turned out to have nothing to do, for example
-	// because the collection already exists.
+	// unchanged is the message to print if the command turned out to have nothing to do, for
+	// example because the collection already exists.
 	unchanged string
 }
 

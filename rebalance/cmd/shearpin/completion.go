@@ -81,8 +81,8 @@ func complete(words []string, s streams) int {
 // partialLine is a command line that is being typed.
 type partialLine struct {
 	command *kong.Node
-	// arguments is the number of positional arguments typed so far. If the last word was a flag that
-	// still needs its value, open is that flag.
+	// arguments is the number of positional arguments typed so far. If the last word was a flag
+	// that still needs its value, open is that flag.
 	arguments int
 	open      *kong.Flag
 	values    map[string]string

@@ -19,8 +19,8 @@ const (
 	// documents.
 	destroys
 	// handsOver is the effect of a command that prepares this machine for a shutdown. It asks the
-	// manager whether the local engine may stop, and the manager may first move the node's actives to
-	// other nodes. The caller uses the exit status to decide whether to reboot the machine.
+	// manager whether the local engine may stop, and the manager may first move the node's actives
+	// to other nodes. The caller uses the exit status to decide whether to reboot the machine.
 	handsOver
 	// saves is the effect of a command that writes files on this machine. It may read from the
 	// cluster, but doesn't change it.

@@ -88,8 +88,8 @@ func (c *engineCommand) run(s streams) int {
 		return status
 	}
 	if file.Daemon != nil {
-		// Leave the error where the agent can read it and show it in the status. This is best effort,
-		// since the engine's folder may not exist.
+		// Leave the error where the agent can read it and show it in the status. This is best
+		// effort, since the engine's folder may not exist.
 		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error())
 	}
 	return fail(err, status, s)
@@ -204,8 +204,8 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		defer done()
 		err = engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
 	case isFirstProcess:
-		// This process is PID 1 of a container. Ignore SIGHUP, which would otherwise end the process
-		// and with it the whole container.
+		// This process is PID 1 of a container. Ignore SIGHUP, which would otherwise end the
+		// process and with it the whole container.
 		signal.Ignore(syscall.SIGHUP)
 		status, err = engine.RunAsChild(context.Background(), s.signals, s.err)
 	default:

@@ -150,8 +150,9 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 			}
 		}
 	}
-	// Use the nodes in the configuration file only as a last resort, if the manager has listed none.
-	// The file may still name a node that has since been removed, and now belongs to another cluster.
+	// Use the nodes in the configuration file only as a last resort, if the manager has listed
+	// none. The file may still name a node that has since been removed, and now belongs to another
+	// cluster.
 	if len(o.Seeds) == 0 {
 		for _, node := range c.Nodes {
 			o.Seeds = append(o.Seeds, node.Addr)

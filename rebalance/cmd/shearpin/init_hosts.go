@@ -80,9 +80,9 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 	hosts := c.change.hosts
 	renew := c.change.renew
 	known, err := layout.Read(dir)
-	// These requests only make sense for an existing cluster: renewing certificates, retiring hosts,
-	// or giving no hosts at all. If cluster.json is missing, the user may have moved the cluster's
-	// private files away, so check for that and report it.
+	// These requests only make sense for an existing cluster: renewing certificates, retiring
+	// hosts, or giving no hosts at all. If cluster.json is missing, the user may have moved the
+	// cluster's private files away, so check for that and report it.
 	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) {
 		err = new(layout.Cluster).CheckIntact(dir)
 	}

@@ -51,8 +51,8 @@ type kvnodeCommand struct {
 	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"For tests: the process on this socket decides how the node handles each DCP control frame."`
 
 	buckets []standalone.Bucket
-	// limited contains the account that --user names, if --role restricts its permissions. Otherwise
-	// it is empty.
+	// limited contains the account that --user names, if --role restricts its permissions.
+	// Otherwise it is empty.
 	limited users.List
 }
 

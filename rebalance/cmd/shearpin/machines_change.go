@@ -49,9 +49,9 @@ func (c *hostChange) parse(label string, hosts, addresses []string) error {
 			return badFlag("--addresses", printable.Text(text), err.Error())
 		}
 		c.addresses[name] = append(c.addresses[name], others...)
-		// Giving addresses for an existing machine implies renewing the certificates, which must cover
-		// those addresses. Renew even if the cluster folder already lists the addresses, because the
-		// machine may not have received the matching certificates yet.
+		// Giving addresses for an existing machine implies renewing the certificates, which must
+		// cover those addresses. Renew even if the cluster folder already lists the addresses,
+		// because the machine may not have received the matching certificates yet.
 		c.renew = c.renew || !slices.Contains(layout.Names(c.hosts), name)
 	}
 	return nil

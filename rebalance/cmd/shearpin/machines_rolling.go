@@ -207,8 +207,9 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
 	}
 	for _, b := range status.Buckets {
-		// Find out whether durable writes can still reach a majority while one node is down. Test that
-		// on a sample chain with the bucket's number of replicas, from which one node is removed.
+		// Find out whether durable writes can still reach a majority while one node is down. Test
+		// that on a sample chain with the bucket's number of replicas, from which one node is
+		// removed.
 		keepsMajority := insync.Durable(vbmap.Chain(members).Aligned(b.Replicas + 1).Without(members[0]))
 		switch {
 		case work.Package != "" && b.HasMinDurability():

@@ -105,8 +105,8 @@ func (c *nodesRetireCommand) check(s streams) int {
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second)
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
-		// A real retirement waits for minDowntime in case a node is only restarting. A check needn't,
-		// so pass a time at which that wait is over.
+		// A real retirement waits for minDowntime in case a node is only restarting. A check
+		// needn't, so pass a time at which that wait is over.
 		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime))
 		var err error
 		if next.failOver != nil {

@@ -155,8 +155,8 @@ func (c *waitCommand) poll(
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
 			// Only critical findings about the managers make the cluster unhealthy. Warnings don't,
-			// because a rolling upgrade waits for a healthy cluster while one manager is down. But until
-			// the leader has checked etcd for the first time, keep waiting on any finding.
+			// because a rolling upgrade waits for a healthy cluster while one manager is down. But
+			// until the leader has checked etcd for the first time, keep waiting on any finding.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -182,9 +182,9 @@ func (c *waitCommand) poll(
 	}
 	if c.Settled {
 		// During a rolling restart, don't wait for the next node's disk if that has stalled. The
-		// changes that are only in the node's memory are safe as long as it moves its vbuckets to other
-		// nodes before it restarts. A restart that doesn't move them also uses --healthy, which does
-		// wait for the disk.
+		// changes that are only in the node's memory are safe as long as it moves its vbuckets to
+		// other nodes before it restarts. A restart that doesn't move them also uses --healthy,
+		// which does wait for the disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {

@@ -14,13 +14,13 @@ import (
 // equals, and how far the bucket has been checked for writes by clients. Its JSON is part of the
 // file format.
 type checkpoint struct {
-	// UUID identifies the target bucket. Positions says how far each of its vbuckets has been checked
-	// for writes by clients. Checked is when the last check began.
+	// UUID identifies the target bucket. Positions says how far each of its vbuckets has been
+	// checked for writes by clients. Checked is when the last check began.
 	UUID      string     `json:"uuid"`
 	Positions []position `json:"positions"`
 	Checked   time.Time  `json:"checked"`
-	// TombstoneEdit is a token that changes whenever somebody edits how long the target bucket keeps
-	// tombstones. This is its value at the last check.
+	// TombstoneEdit is a token that changes whenever somebody edits how long the target bucket
+	// keeps tombstones. This is its value at the last check.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
 	// Applied is the number of the last backup that the target bucket was verified to equal.
 	//
@@ -77,8 +77,8 @@ func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 // layout lists the scopes and collections of a bucket, as parsed from a collections manifest.
 type layout struct {
 	scopes []string
-	// names and limits are keyed by collection id. The first has every collection's name. The second
-	// has the maxTTL of each collection that has one.
+	// names and limits are keyed by collection id. The first has every collection's name. The
+	// second has the maxTTL of each collection that has one.
 	names  map[uint32]string
 	limits map[uint32]int64
 }

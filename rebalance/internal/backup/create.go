@@ -28,8 +28,8 @@ type Schedule struct {
 	Full bool
 	// FullAfter makes a backup full if the last full one is at least this old.
 	FullAfter time.Duration
-	// Keep is how many intact full backups to keep, together with the incremental backups that build
-	// on them. The bucket's older backups are deleted once the new backup is complete.
+	// Keep is how many intact full backups to keep, together with the incremental backups that
+	// build on them. The bucket's older backups are deleted once the new backup is complete.
 	Keep int
 	// Quick checks the files of earlier backups only by their size, not their checksum, so that an
 	// incremental backup doesn't get slower as the bucket grows. It can't be combined with Keep,
@@ -40,9 +40,9 @@ type Schedule struct {
 	// names. This requires permission to read statistics.
 	InConflict bool
 	// Emptied protects the backups that are needed to recover from a data loss. It returns the
-	// vbuckets of the given bucket that have lost all their documents, for as long as the loss hasn't
-	// been acknowledged. The backups that contain those documents are never deleted, regardless of
-	// Keep.
+	// vbuckets of the given bucket that have lost all their documents, for as long as the loss
+	// hasn't been acknowledged. The backups that contain those documents are never deleted,
+	// regardless of Keep.
 	//
 	// If Emptied can't tell, it returns false, and every vbucket that was recreated is assumed to
 	// have suffered such a loss. If Emptied is nil, none is.
@@ -65,8 +65,8 @@ type Created struct {
 	// with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
 	// Spared lists the old backups that were due for deletion, but were kept because they contain
-	// documents that the bucket has lost. LossUnknown means that they were only kept as a precaution:
-	// no manager could confirm a loss, and the bucket may just have been flushed.
+	// documents that the bucket has lost. LossUnknown means that they were only kept as a
+	// precaution: no manager could confirm a loss, and the bucket may just have been flushed.
 	Spared      []int `json:"spared,omitempty"`
 	LossUnknown bool  `json:"loss_unknown,omitempty"`
 	// Warnings exist since 0.9.
@@ -139,13 +139,13 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 // creation is a backup that is being written.
 type creation struct {
 	bucket *bucket
-	// expirations, if set, asks the nodes to stream an expired document as an expiration, rather than
-	// as an ordinary deletion.
+	// expirations, if set, asks the nodes to stream an expired document as an expiration, rather
+	// than as an ordinary deletion.
 	expirations bool
-	// followsMoves only affects ephemeral buckets. Normally their vbuckets are read again from seqno
-	// 0 after any change to the map, because they may have moved: see [vbucket.underMap]. If
-	// followsMoves is set, the streams continue where they left off. Their saved positions still have
-	// the old map's version, so the next normal read does start from 0.
+	// followsMoves only affects ephemeral buckets. Normally their vbuckets are read again from
+	// seqno 0 after any change to the map, because they may have moved: see [vbucket.underMap]. If
+	// followsMoves is set, the streams continue where they left off. Their saved positions still
+	// have the old map's version, so the next normal read does start from 0.
 	followsMoves bool
 	// inConflict is the value of [Schedule].InConflict. The field warnings holds the warnings about
 	// the bucket's collections.
@@ -228,9 +228,9 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		if err != nil && !made.PurgeUnknown {
 			return err
 		}
-		// An incremental backup would miss any deletions whose tombstones have been purged since the
-		// previous backup. An engine normally refuses such a stream, but we can't rely on that: a copy
-		// of the vbucket that was built after the purge doesn't know about it.
+		// An incremental backup would miss any deletions whose tombstones have been purged since
+		// the previous backup. An engine normally refuses such a stream, but we can't rely on that:
+		// a copy of the vbucket that was built after the purge doesn't know about it.
 		mayHavePurgedSince := func(x *index) bool {
 			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
 		}

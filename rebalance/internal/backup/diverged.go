@@ -152,8 +152,8 @@ func (r *tailReader) close() {
 // again from seqno 0 if the engine has purged tombstones in that range.
 func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
 	// IsIdle promises that the copy receives no more changes. That is true of every copy that has
-	// left its chain. Only a copy that is read whole (t.Whole) may still be in its chain, and t.Open
-	// is never set for one that is.
+	// left its chain. Only a copy that is read whole (t.Whole) may still be in its chain, and
+	// t.Open is never set for one that is.
 	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole, CannotFlush: r.cannotFlush}
 	return func(yield func(mcbp.Frame, error) bool) {
 		if err := r.connect(ctx); err != nil {

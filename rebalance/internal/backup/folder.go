@@ -28,8 +28,8 @@ const (
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
 	// oldScratchName is the temporary file in which earlier releases wrote an index, and which they
-	// may have left behind. trashName is the directory for a backup that is being deleted, or that is
-	// only temporary.
+	// may have left behind. trashName is the directory for a backup that is being deleted, or that
+	// is only temporary.
 	oldScratchName = "index.new"
 	trashName      = "deleting"
 

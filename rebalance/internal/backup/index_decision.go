@@ -46,9 +46,9 @@ type vbucket struct {
 
 // position is the end of a snapshot, from which the next stream can continue.
 type position struct {
-	// UUID is that of the newest entry in the vbucket's failover log. The older entries aren't kept.
-	// They would allow a partial rollback, but after any rollback a backup reads the vbucket again
-	// from seqno 0.
+	// UUID is that of the newest entry in the vbucket's failover log. The older entries aren't
+	// kept. They would allow a partial rollback, but after any rollback a backup reads the vbucket
+	// again from seqno 0.
 	UUID  uint64 `json:"uuid,string"`
 	Seqno uint64 `json:"seqno"`
 	// Manifest is the UID of the newest collections manifest that the vbucket's streams have

@@ -77,9 +77,10 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 		}
 		err = p.deleteAt(ctx, t, seqno)
 		if errors.Is(err, errNoDocument) {
-			// No document has this seqno. The unreadable item may be the prepare of a durable write,
-			// which stays in the file with its own copy of the value. Compaction drops a prepare without
-			// reading it, so compact the file. If the damage is anything else, the compaction fails.
+			// No document has this seqno. The unreadable item may be the prepare of a durable
+			// write, which stays in the file with its own copy of the value. Compaction drops a
+			// prepare without reading it, so compact the file. If the damage is anything else, the
+			// compaction fails.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
 			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
@@ -191,13 +192,13 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
 	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
 		// A plain DELETE fails in two cases:
-		//   - The document has extended attributes. The engine then tries to read the damaged value, to
-		//     keep its system attributes.
+		//   - The document has extended attributes. The engine then tries to read the damaged
+		//     value, to keep its system attributes.
 		//   - The bucket has a minimum durability, and the deletion can't reach a majority of the
 		//     copies.
 		//
-		// SET_WITH_META works in both, so use it to overwrite the document with an empty one that has
-		// already expired.
+		// SET_WITH_META works in both, so use it to overwrite the document with an empty one that
+		// has already expired.
 		expired := write{change: change{key: key, expiry: 1}, vb: t.VB, step: opSetWithMeta, replaces: cas}
 		expired.rev = 2 // a rollback would take revision 1 for the key's first version
 		_, err = p.do(ctx, expired.request())

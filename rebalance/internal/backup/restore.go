@@ -198,8 +198,8 @@ type restoration struct {
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64
-	// created lists the collections that the restore has created. hasEvicted is set if the bucket is
-	// a cache, and has deleted documents to make room. Both are reported in [Restored].
+	// created lists the collections that the restore has created. hasEvicted is set if the bucket
+	// is a cache, and has deleted documents to make room. Both are reported in [Restored].
 	created    []string
 	hasEvicted bool
 

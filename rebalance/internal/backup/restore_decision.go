@@ -105,8 +105,8 @@ type Policy struct {
 	// [Source] must select exactly one collection.
 	Into string
 	// WholeManifest recreates all of the backup's scopes and collections in one step, with their
-	// original ids. That only works if the bucket has never had collections. WholeManifest also lets
-	// an existing collection that has no maxTTL get the one from the backup.
+	// original ids. That only works if the bucket has never had collections. WholeManifest also
+	// lets an existing collection that has no maxTTL get the one from the backup.
 	WholeManifest bool
 }
 
@@ -212,10 +212,10 @@ const (
 	// forceAccept is an option that lww buckets require unless the engine generates the CAS. Other
 	// buckets reject the option.
 	forceAccept = 0x02
-	// casOffset makes a restored document's CAS differ from the original, so that a conditional write
-	// by a client that still holds the old CAS fails, as it should. It is added in the requests that
-	// can't ask the engine to generate a new CAS. The offset is half the range of the CAS's logical
-	// counter, or about 33 µs.
+	// casOffset makes a restored document's CAS differ from the original, so that a conditional
+	// write by a client that still holds the old CAS fails, as it should. It is added in the
+	// requests that can't ask the engine to generate a new CAS. The offset is half the range of the
+	// CAS's logical counter, or about 33 µs.
 	casOffset = 1 << 15
 )
 

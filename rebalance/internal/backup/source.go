@@ -21,9 +21,9 @@ type Source struct {
 	Folder string
 	// Backup is the number of a backup; 0 means the newest that isn't unfinished.
 	Backup int
-	// Keys and Prefixes limit the selection to the documents whose key is in Keys, or begins with one
-	// of the Prefixes. If both are empty, all keys are selected. A key in Keys that the backup lacks
-	// causes an error, but only after the other documents have been processed.
+	// Keys and Prefixes limit the selection to the documents whose key is in Keys, or begins with
+	// one of the Prefixes. If both are empty, all keys are selected. A key in Keys that the backup
+	// lacks causes an error, but only after the other documents have been processed.
 	Collections []string
 	// Unless both are empty, Keys and Prefixes select the documents whose key is in Keys or begins
 	// with one of the Prefixes. If the backup lacks one of the Keys, the others are still
@@ -42,8 +42,8 @@ type source struct {
 	Source
 	entry
 	// entries lists the folder's backups, up to and including the chosen one. chain is the part of
-	// that list that a restore needs: the chosen backup, and those that it builds on. chain is nil if
-	// different vbuckets are read from different backups.
+	// that list that a restore needs: the chosen backup, and those that it builds on. chain is nil
+	// if different vbuckets are read from different backups.
 	entries []entry
 	chain   chain
 	// lacking is an error that lists the vbuckets that are in no backup.

@@ -97,8 +97,8 @@ type demotion struct {
 	bucket, node string
 	vbs          []uint16
 	replications Replications
-	// callerErr reports whether the context of the [Pool.Demote] call has ended. The process refuses
-	// to start if it has.
+	// callerErr reports whether the context of the [Pool.Demote] call has ended. The process
+	// refuses to start if it has.
 	callerErr func() error
 
 	// done is closed at the end. The fields below are valid from then on.

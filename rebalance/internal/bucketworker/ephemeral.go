@@ -78,9 +78,9 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// Only record the copy as complete up to the seqno that the move waited for. info.High may be
-		// in the middle of a snapshot even though SnapshotEnd is 0, because a new snapshot can begin
-		// while the engine assembles its reply.
+		// Only record the copy as complete up to the seqno that the move waited for. info.High may
+		// be in the middle of a snapshot even though SnapshotEnd is 0, because a new snapshot can
+		// begin while the engine assembles its reply.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err

@@ -34,8 +34,8 @@ import (
 const (
 	// idleAfter is how long the state of a bucket's copies must stay the same before the bucket
 	// counts as idle. For an idle bucket, the worker first fetches just the seqnos, which is cheap,
-	// and skips the full query if they haven't changed. For a busy bucket that would rarely succeed,
-	// and only add a query.
+	// and skips the full query if they haven't changed. For a busy bucket that would rarely
+	// succeed, and only add a query.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
 	// sharedFor is how long the health checks may rely on the worker's last poll of the copies,
@@ -48,8 +48,8 @@ const (
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// commands holds the number of commands that the worker had started and finished when it sent the
-	// query.
+	// commands holds the number of commands that the worker had started and finished when it sent
+	// the query.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo

@@ -141,8 +141,8 @@ type producer struct {
 	engineconn.KV
 	addr   string
 	seqnos seqnoLister
-	// ready is the connection on which the node was found to accept client traffic, or nil. The check
-	// is repeated for each new connection, because the engine may have restarted.
+	// ready is the connection on which the node was found to accept client traffic, or nil. The
+	// check is repeated for each new connection, because the engine may have restarted.
 	ready *kv.Client
 	// timedOut is set if the last poll timed out.
 	timedOut bool
@@ -155,10 +155,10 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		// After two timeouts in a row, reconnect, because the connection may be stuck for good. Don't
-		// reconnect after the first, which may just mean that the network is slow. A new connection has
-		// no backlog, so its poll would succeed, and hide the slow network before the manager has seen
-		// the lag.
+		// After two timeouts in a row, reconnect, because the connection may be stuck for good.
+		// Don't reconnect after the first, which may just mean that the network is slow. A new
+		// connection has no backlog, so its poll would succeed, and hide the slow network before
+		// the manager has seen the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()
@@ -166,8 +166,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// The engine may have restarted, so ignore its seqnos until it accepts client traffic again.
-		// Until then the manager needs the seqnos from before the restart, which these would overwrite.
+		// The engine may have restarted, so ignore its seqnos until it accepts client traffic
+		// again. Until then the manager needs the seqnos from before the restart, which these would
+		// overwrite.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

@@ -19,7 +19,8 @@ type Options struct {
 	Dial      engineconn.Dial
 	Replicate Replicate
 	// Endpoint returns how to connect to a node. Workers pass the result to an engine that is to
-	// download files from that node. They also use it to notice that the node's address has changed.
+	// download files from that node. They also use it to notice that the node's address has
+	// changed.
 	Endpoint func(node string) (kv.Endpoint, bool)
 	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose
 	// workers outlive a manager.

@@ -22,8 +22,8 @@ type process struct {
 	lastID  int
 	callers map[int]actors.From
 	// fence keeps the commands of an outdated manager from reaching the node. It is cancelled when
-	// the manager goes away, or when a command begins a higher epoch. A request that hasn't been sent
-	// to the node by then is never sent.
+	// the manager goes away, or when a command begins a higher epoch. A request that hasn't been
+	// sent to the node by then is never sent.
 	fence    context.Context
 	endFence context.CancelCauseFunc
 }
@@ -176,9 +176,9 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Cancel all pending waits for persistence, because a wait that the node never answers
-				// would block later ones. Nobody needs these waits any more: they belong to earlier epochs,
-				// and their callers have either gone or will ask again.
+				// Cancel all pending waits for persistence, because a wait that the node never
+				// answers would block later ones. Nobody needs these waits any more: they belong to
+				// earlier epochs, and their callers have either gone or will ask again.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})

@@ -14,8 +14,8 @@ import (
 type Record struct {
 	Bucket, Node string
 	Status       dcp.Status
-	// Flights has the latest control frames and state changes of each connection in Status.Links, in
-	// the same order. It is only filled in if the caller of [Pool.Records] asks for it.
+	// Flights has the latest control frames and state changes of each connection in Status.Links,
+	// in the same order. It is only filled in if the caller of [Pool.Records] asks for it.
 	Flights [][]dcp.FlightEvent
 	Err     error
 }

@@ -41,8 +41,8 @@ type snapshotReading struct {
 	// These two counters are sampled before the engine is queried, so that later readings can tell
 	// what has happened since:
 	//
-	//   - resets is the number of finished commands that may have deleted or rolled back a copy. See
-	//     [copyResets].
+	//   - resets is the number of finished commands that may have deleted or rolled back a copy.
+	//     See [copyResets].
 	//   - requests is the number of stream requests for each vbucket.
 	resets   uint64
 	requests map[uint16]uint64
@@ -52,8 +52,8 @@ type snapshotReading struct {
 	previous *snapshotReading
 	copies   map[uint16]kv.VBucketInfo
 	// marked is true for a vbucket if its newest snapshot marker is known to have come over the
-	// current stream. If it isn't, the snapshot end that the engine reports may be left over from an
-	// earlier stream, and proves nothing.
+	// current stream. If it isn't, the snapshot end that the engine reports may be left over from
+	// an earlier stream, and proves nothing.
 	marked map[uint16]bool
 }
 

@@ -96,9 +96,9 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 		return err
 	}
 
-	// Some streams had no connection when the timeout expired, so Resume was cancelled. That has also
-	// lost the results for the other streams. The janitor needs to know which of those would roll
-	// back, so call Resume again just for them.
+	// Some streams had no connection when the timeout expired, so Resume was cancelled. That has
+	// also lost the results for the other streams. The janitor needs to know which of those would
+	// roll back, so call Resume again just for them.
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError

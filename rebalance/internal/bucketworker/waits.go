@@ -42,8 +42,9 @@ type persistenceWaits struct {
 	all  []engineconn.KV
 	free chan engineconn.KV
 	same singleflight.Group
-	// resets counts the calls of [persistenceWaits.reset]. Identical waits normally share one request
-	// to the node. This count keeps a new wait from sharing a request that a reset has cancelled.
+	// resets counts the calls of [persistenceWaits.reset]. Identical waits normally share one
+	// request to the node. This count keeps a new wait from sharing a request that a reset has
+	// cancelled.
 	resets atomic.Int64
 
 	mu     sync.Mutex

@@ -35,14 +35,15 @@ const (
 	// lengthenAfter is how long tombstones must use little memory before the purge age is raised by
 	// one step.
 	//
-	// The delay is long because low usage may only be the effect of the short purge age, and not of a
-	// lighter load. Raising the age promptly would make it swing up and down. If the manager went
-	// away while the age was up, the cache would be stuck with an age that is too long for its load.
+	// The delay is long because low usage may only be the effect of the short purge age, and not of
+	// a lighter load. Raising the age promptly would make it swing up and down. If the manager went
+	// away while the age was up, the cache would be stuck with an age that is too long for its
+	// load.
 	lengthenAfter = 10 * time.Minute
 	// crowdedAfter is how long a node's replicas may exceed its quota before we shrink them, by
-	// making the nodes with their actives evict documents. The delay spans two health checks, because
-	// replicas shrink a little later than their actives anyway. There is no delay if the node is
-	// completely full.
+	// making the nodes with their actives evict documents. The delay spans two health checks,
+	// because replicas shrink a little later than their actives anyway. There is no delay if the
+	// node is completely full.
 	crowdedAfter = 3 * time.Second
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
@@ -56,12 +57,12 @@ const (
 // facts describe a cache at one time.
 type facts struct {
 	at time.Time
-	// quota is the bucket's memory quota, as recorded in the store. hasOwnAge means that the user has
-	// set the purge age of tombstones, so we must leave it alone.
+	// quota is the bucket's memory quota, as recorded in the store. hasOwnAge means that the user
+	// has set the purge age of tombstones, so we must leave it alone.
 	quota     uint64
 	hasOwnAge bool
-	// chains is the bucket's current map. target is the map that a rebalance is moving to, or nil if
-	// no rebalance has begun.
+	// chains is the bucket's current map. target is the map that a rebalance is moving to, or nil
+	// if no rebalance has begun.
 	chains, target vbmap.Map
 	// nodes has the servers that are up.
 	nodes map[string]health.Memory
@@ -83,8 +84,8 @@ type change struct {
 	age       time.Duration
 	low, high int
 	quota     uint64
-	// restoresQuota means that a temporary increase of the engine's quota should end, and the engine
-	// should get the bucket's stored quota back. It is set in every decision until
+	// restoresQuota means that a temporary increase of the engine's quota should end, and the
+	// engine should get the bucket's stored quota back. It is set in every decision until
 	// [machine.handleRestored] reports that this has been done.
 	restoresQuota bool
 }
@@ -94,8 +95,8 @@ type change struct {
 type machine map[string]*nodeState
 
 type nodeState struct {
-	// last is the change that the previous decision has asked for. The health checks may not show its
-	// effect yet, so it is remembered to avoid sending it twice in a row.
+	// last is the change that the previous decision has asked for. The health checks may not show
+	// its effect yet, so it is remembered to avoid sending it twice in a row.
 	last change
 	// ageNeeded is the last time at which the node needed a purge age as short as its current one.
 	// watermarksNeeded is the last time at which it needed watermarks as low as its current ones. A

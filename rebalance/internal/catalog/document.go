@@ -75,8 +75,8 @@ type ClusterDocument struct {
 	Moved []string `json:"moved,omitempty"`
 	// Discarded tracks where an operator's permission to delete a member's diverged copies has been
 	// used up. The permission is given for all buckets, but can only be used once in each. An entry
-	// names a member and a bucket in which it has been used. When the permission ends altogether, the
-	// member's entries are removed.
+	// names a member and a bucket in which it has been used. When the permission ends altogether,
+	// the member's entries are removed.
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents lists the agents that have not been notified yet that their node no longer uses
 	// them.

@@ -21,8 +21,9 @@ type PendingReturn struct {
 	Earlier int `json:"earlier,omitempty"`
 	// Planned means that the failover was part of a handover.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets that are left out when the node is added back. A bucket is listed if
-	// the node wasn't serving it, if the failover skipped it, or if the node has already rejoined it.
+	// Without lists the buckets that are left out when the node is added back. A bucket is listed
+	// if the node wasn't serving it, if the failover skipped it, or if the node has already
+	// rejoined it.
 	//
 	// An older manager can safely take over: every release that adds nodes back automatically
 	// preserves this list, and keeps the node's copies of these buckets.
@@ -33,9 +34,9 @@ type PendingReturn struct {
 	// having the rebuild stopped so that it can be added back. That is the case if the rebuild has
 	// already been stopped for this node once, or if the node no longer has its data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
-	// Known has the timestamps of the data losses and saves of diverged changes that were already on
-	// record when the node was failed over. Any loss or save that isn't listed must have happened
-	// later: see [PendingReturn.Precedes].
+	// Known has the timestamps of the data losses and saves of diverged changes that were already
+	// on record when the node was failed over. Any loss or save that isn't listed must have
+	// happened later: see [PendingReturn.Precedes].
 	Known []time.Time `json:"known,omitempty"`
 }
 

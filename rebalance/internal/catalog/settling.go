@@ -59,8 +59,8 @@ type SettlingStore interface {
 const (
 	settleInterval = time.Second
 	// lateWriteLimit is how long we keep checking whether the store has belatedly applied a failed
-	// write that would create a key. For an existing key, rewriting the old value rules that out, but
-	// a new key has no value to rewrite.
+	// write that would create a key. For an existing key, rewriting the old value rules that out,
+	// but a new key has no value to rewrite.
 	lateWriteLimit = 5 * time.Minute
 	// maxFailedValues bounds the values that are remembered for a key whose writes keep failing.
 	maxFailedValues = 8
@@ -120,14 +120,15 @@ type settlingStore struct {
 // by an entry with a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values lists what the writes have tried to store. Any of these values may yet replace the key's
-	// old value in the store. The list is emptied once that has become impossible.
+	// values lists what the writes have tried to store. Any of these values may yet replace the
+	// key's old value in the store. The list is emptied once that has become impossible.
 	values [][]byte
 	// restored is the key's revision after its old value was written again in order to undo a
 	// failed write. It is 0 if that hasn't happened.
 	restored uint64
-	// flushed is when we learned that the store had finished processing the failed writes, or zero if
-	// we don't know that yet. We learn it when the store answers a request that was sent after them.
+	// flushed is when we learned that the store had finished processing the failed writes, or zero
+	// if we don't know that yet. We learn it when the store answers a request that was sent after
+	// them.
 	flushed time.Time
 }
 

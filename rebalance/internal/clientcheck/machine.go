@@ -30,8 +30,8 @@ const (
 	//     once the port works again.
 	//   - The port hasn't worked since this manager became the leader. Retrying soon lets a new
 	//     leader quickly rediscover a problem that the previous one was reporting.
-	//   - The port hasn't worked since its node came up. Retrying soon reports the problem in time to
-	//     halt a rolling restart before it locks clients out of the next node too.
+	//   - The port hasn't worked since its node came up. Retrying soon reports the problem in time
+	//     to halt a rolling restart before it locks clients out of the next node too.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts must fail in a row before the port has a problem.
 	maxFailures = 3
@@ -72,11 +72,11 @@ type certificate struct {
 type history struct {
 	last result
 	// failures is the length of the current run of unsuccessful attempts. Definite failures and
-	// inconclusive attempts aren't mixed: the count starts again when the outcome changes from one to
-	// the other.
+	// inconclusive attempts aren't mixed: the count starts again when the outcome changes from one
+	// to the other.
 	failures int
-	// hasWorked means that this manager has connected to the port successfully. It is false when the
-	// manager becomes the leader, and is reset whenever the port's node comes back up.
+	// hasWorked means that this manager has connected to the port successfully. It is false when
+	// the manager becomes the leader, and is reset whenever the port's node comes back up.
 	hasWorked bool
 	// isUp means that the port's node is up. Otherwise the port isn't tried and nothing is reported
 	// about it, because the node's state already says more.

@@ -184,8 +184,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		// A server that has received the drop of k usually had k before. But a server that has k's ID
-		// under its new name can't have had k, so leave those out.
+		// A server that has received the drop of k usually had k before. But a server that has k's
+		// ID under its new name can't have had k, so leave those out.
 		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)
@@ -231,8 +231,8 @@ func (f facts) stillExists(v Version) bool {
 // holders returns the servers that have an entry, or had it when they last answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		// We only read the manifest of one vbucket on each server. After a failover, the server's other
-		// vbuckets may have a scope or collection that this one lacks.
+		// We only read the manifest of one vbucket on each server. After a failover, the server's
+		// other vbuckets may have a scope or collection that this one lacks.
 		mayBeOnOtherCopies := n.Manifest.has(k) && f.record.wasOn(n.Name, k)
 		if n.holds(k) || mayBeOnOtherCopies {
 			nodes = append(nodes, n.Name)

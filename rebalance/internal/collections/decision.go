@@ -64,8 +64,8 @@ type Write struct {
 	Has uint64
 	// First is an optional intermediate manifest to send before the real one. It is needed if the
 	// engine would refuse to go straight from its current manifest to the new one, for example
-	// because they use the same ID for different names. It is safe to replace the current manifest in
-	// this way, because none of the node's active vbuckets uses it.
+	// because they use the same ID for different names. It is safe to replace the current manifest
+	// in this way, because none of the node's active vbuckets uses it.
 	First    *Manifest
 	Manifest Manifest
 }
@@ -114,9 +114,9 @@ func decide(f facts, edit Edit) (plan, error) {
 	for _, n := range f.joining {
 		isReplaceable := n.Manifest.UID <= maxForeignUID
 		if isReplaceable && n.isForeign(next) {
-			// The node has scopes or collections left over from earlier use. It will first be sent the
-			// default manifest, to clear them, and then ours: see [facts.writes]. An engine only accepts
-			// a rising uid, so ours must be at least two above the node's.
+			// The node has scopes or collections left over from earlier use. It will first be sent
+			// the default manifest, to clear them, and then ours: see [facts.writes]. An engine
+			// only accepts a rising uid, so ours must be at least two above the node's.
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}
@@ -175,9 +175,9 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		}
 		return nil
 	})
-	// Don't record the undone creations as drops, because nobody has asked for a drop. A server that
-	// hasn't answered may have created these scopes or collections after all. In that case they
-	// should be merged back into the manifest, and a recorded drop would prevent that.
+	// Don't record the undone creations as drops, because nobody has asked for a drop. A server
+	// that hasn't answered may have created these scopes or collections after all. In that case
+	// they should be merged back into the manifest, and a recorded drop would prevent that.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}

@@ -24,8 +24,8 @@ type merge struct {
 	// that other servers have a collection in it. The scope stays in the merged manifest until that
 	// collection has been dropped too. Meanwhile the manifest has a [Conflict], and can't be sent.
 	droppedScopes map[Key][]string
-	// direct is the range of uids of the other programs' manifests that have gone into this merge. It
-	// is saved as [Record.direct] when the merged manifest is stored.
+	// direct is the range of uids of the other programs' manifests that have gone into this merge.
+	// It is saved as [Record.direct] when the merged manifest is stored.
 	direct uidRange
 }
 
@@ -40,8 +40,8 @@ type reading struct {
 	// that is the last one that the server is known to have received from the manager: see
 	// [Record.baseline].
 	baseline uint64
-	// isDetailed means that the manifest is trusted to show drops and changed settings. Otherwise the
-	// merge only takes new scopes and collections from it. An engine's own manifest is always
+	// isDetailed means that the manifest is trusted to show drops and changed settings. Otherwise
+	// the merge only takes new scopes and collections from it. An engine's own manifest is always
 	// trusted. Vbuckets don't report all settings, so a vbucket's manifest is only trusted if it is
 	// newer than its engine's.
 	isDetailed bool
@@ -67,9 +67,9 @@ func (f facts) readings() (all []reading) {
 		if m.UID < baseline && f.record.clashesWith(m) {
 			baseline = m.UID // these copies have refused all later manifests, so they never reached the baseline
 		}
-		// Skip the manifests that can't contain another program's changes. A uid of 0 means that the
-		// manifest has never been changed. A uid below one that the server has already had means that
-		// the engine has forgotten its manifest in a restart.
+		// Skip the manifests that can't contain another program's changes. A uid of 0 means that
+		// the manifest has never been changed. A uid below one that the server has already had
+		// means that the engine has forgotten its manifest in a restart.
 		if m.UID >= baseline && m.UID > 0 {
 			all = append(all, reading{m, server, baseline, isDetailed})
 		}
@@ -90,9 +90,9 @@ func (f facts) readings() (all []reading) {
 type directWrite struct {
 	Manifest
 
-	// baseline is the uid of the stored manifest that the other program started from. The program may
-	// have written several manifests in a row, so a manifest with a uid between this one and the
-	// final one may be an intermediate step.
+	// baseline is the uid of the stored manifest that the other program started from. The program
+	// may have written several manifests in a row, so a manifest with a uid between this one and
+	// the final one may be an intermediate step.
 	baseline uint64
 }
 
@@ -150,17 +150,17 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
 		// Each manifest raises the uid by at least one, and the uid hasn't risen enough to create
-		// everything that is new in w. So w doesn't descend from the older manifest, and its writer has
-		// dropped nothing from it.
+		// everything that is new in w. So w doesn't descend from the older manifest, and its writer
+		// has dropped nothing from it.
 		return nil
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
 	if w.UID == earlier.UID+1 && slices.ContainsFunc(onlyTheirs, isNameTaken) {
 		// The two manifests give different IDs to the same name. One writer could have dropped the
-		// scope or collection and created it again. But that usually takes two manifests, and the uid
-		// has only risen by one. It is safer to assume that two writers have created it independently.
-		// Reporting no drops turns this into a [Conflict], which preserves the documents under both
-		// IDs.
+		// scope or collection and created it again. But that usually takes two manifests, and the
+		// uid has only risen by one. It is safer to assume that two writers have created it
+		// independently. Reporting no drops turns this into a [Conflict], which preserves the
+		// documents under both IDs.
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {

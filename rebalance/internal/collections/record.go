@@ -25,15 +25,16 @@ import (
 // See [AfterRestore] for the other fields.
 type Record struct {
 	Manifest
-	// agreed is the uid of a stored manifest that all servers are known to have received. It is also
-	// the assumed uid of any server that has no entry in r.seen. No server can have missed a change
-	// up to this uid, so [Record.confirmed] forgets such changes.
+	// agreed is the uid of a stored manifest that all servers are known to have received. It is
+	// also the assumed uid of any server that has no entry in r.seen. No server can have missed a
+	// change up to this uid, so [Record.confirmed] forgets such changes.
 	//
 	// Invariant: agreed is no higher than the manifest's uid, or than any uid in r.seen.
 	agreed uint64
 	// seen maps each server to the uid of the latest stored manifest that it is known to have
-	// accepted. That is a lower bound: the server may have accepted a later one without our knowing.
-	// There is no entry for a server that isn't known to have accepted any. See [Record.baseline].
+	// accepted. That is a lower bound: the server may have accepted a later one without our
+	// knowing. There is no entry for a server that isn't known to have accepted any. See
+	// [Record.baseline].
 	seen map[string]uint64
 	// changed lists the recent changes of the stored manifest, by scope or collection. A creation,
 	// edit or drop stays listed until all servers are known to have received it.
@@ -44,10 +45,10 @@ type Record struct {
 	// Invariant: each change has a uid above r.agreed, and no higher than the manifest's.
 	changed map[Key]change
 	// direct is the range of uids that another program has used for manifests that it sent straight
-	// to the engines. The last of these manifests has been merged into the store. A server that turns
-	// up with an earlier uid in the range has missed the program's later changes, so it may still
-	// have scopes or collections that the program has dropped. The range is cleared once all servers
-	// have caught up.
+	// to the engines. The last of these manifests has been merged into the store. A server that
+	// turns up with an earlier uid in the range has missed the program's later changes, so it may
+	// still have scopes or collections that the program has dropped. The range is cleared once all
+	// servers have caught up.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
@@ -66,8 +67,8 @@ type Record struct {
 	// Invariant: unshared is empty unless Conflict is set.
 	unshared []Version
 	// Refusals maps each server that refuses the manifest to the reason that it gave. If a server
-	// stops answering, its entry stays until it answers again. No scope or collection can be created
-	// while there are any entries.
+	// stops answering, its entry stays until it answers again. No scope or collection can be
+	// created while there are any entries.
 	Refusals map[string]string
 }
 
@@ -77,8 +78,8 @@ type change struct {
 	// uid is the uid of the stored manifest that last created, edited or dropped the entry.
 	uid uint64
 	// created is the uid of the first stored manifest that contained the scope or collection. A
-	// server that is known to have received that manifest, or a later one, has had it too. The value
-	// is 0 if all servers have had it.
+	// server that is known to have received that manifest, or a later one, has had it too. The
+	// value is 0 if all servers have had it.
 	//
 	// Invariant: created <= uid.
 	created uint64

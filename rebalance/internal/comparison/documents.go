@@ -42,9 +42,9 @@ type documentCheck struct {
 	// onlyKeys means that only the copies' keys are streamed and compared, and not their documents.
 	onlyKeys bool
 	skew     time.Duration
-	// stuck is a map from node name to error. A node is added when a read of one of its copies times
-	// out because of its disk. Reads of the node's other copies then fail at once with the same
-	// error, instead of each waiting for its own timeout.
+	// stuck is a map from node name to error. A node is added when a read of one of its copies
+	// times out because of its disk. Reads of the node's other copies then fail at once with the
+	// same error, instead of each waiting for its own timeout.
 	stuck *sync.Map
 	// metSlowDisk tells the caller that a retry is worthwhile. A caller that won't retry leaves it
 	// nil. It is set to true if a read times out waiting for a copy to be persisted, although the

@@ -58,7 +58,8 @@ func (c documentCheck) examine(
 	for _, r := range replicas {
 		// This comparison may clear an earlier record of a fault, so make sure that the replica is
 		// still caught up. The last check may have been long ago. If the replica has been emptied
-		// since, the comparison would find no difference, and the record would be cleared by mistake.
+		// since, the comparison would find no difference, and the record would be cleared by
+		// mistake.
 		if before.NeedsCheck() {
 			if err := c.requireCaughtUp(ctx, vb, r.Active, r.Node); err != nil {
 				e.pairs = append(e.pairs, comparedPair{Replica: r, err: err})

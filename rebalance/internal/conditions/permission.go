@@ -66,9 +66,10 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// Once the node has begun to hand over, ignore the counts of moving and out-of-sync vbuckets. The
-	// handover's own moves may be the cause, and the counts don't show which node is behind. This is
-	// safe, because the handover doesn't end until the copies on all other nodes have caught up.
+	// Once the node has begun to hand over, ignore the counts of moving and out-of-sync vbuckets.
+	// The handover's own moves may be the cause, and the counts don't show which node is behind.
+	// This is safe, because the handover doesn't end until the copies on all other nodes have
+	// caught up.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}

@@ -24,7 +24,8 @@ type Create struct {
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
 	// HasManifest means that Config includes the bucket's collections manifest. It isn't sent to
-	// agents. The manager uses it to hold the command back while the stored manifest may be outdated.
+	// agents. The manager uses it to hold the command back while the stored manifest may be
+	// outdated.
 	HasManifest bool `json:"-"`
 }
 
@@ -38,8 +39,8 @@ type Created struct {
 	// such as paused.
 	State string `json:"state,omitempty"`
 	// VBuckets and Map describe a bucket that already existed. VBuckets is the number of vbuckets
-	// that it is configured for, or 0 if the engine doesn't report that. Map is the vbucket map that
-	// was last published to the engine.
+	// that it is configured for, or 0 if the engine doesn't report that. Map is the vbucket map
+	// that was last published to the engine.
 	VBuckets int    `json:"vbuckets,omitempty"`
 	Map      []byte `json:"map,omitempty"`
 }
@@ -84,8 +85,8 @@ func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) 
 	}
 	began := time.Now()
 	until := began.Add(createTimeout)
-	// The ID identifies one load of the bucket, so that restarts can be detected. Generate a new one
-	// for each attempt, because the engine may have restarted since the previous attempt.
+	// The ID identifies one load of the bucket, so that restarts can be detected. Generate a new
+	// one for each attempt, because the engine may have restarted since the previous attempt.
 	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewIncarnationID()+c.Config) })
 	if created.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !created.Found {
 		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {

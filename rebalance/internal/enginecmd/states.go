@@ -103,13 +103,13 @@ type Admit struct {
 	// any other active or pending copy, because clients could write to that copy. If Own is nil,
 	// nothing is checked.
 	Own []uint16 `json:"own"`
-	// Load guards against a restart between disabling traffic and enabling it again. Each load of the
-	// bucket from disk has its own ID, and the command fails unless the current ID is this one. If
-	// Load is empty, the ID isn't checked.
+	// Load guards against a restart between disabling traffic and enabling it again. Each load of
+	// the bucket from disk has its own ID, and the command fails unless the current ID is this one.
+	// If Load is empty, the ID isn't checked.
 	Load string `json:"load,omitempty"`
 	// UUIDs has the expected vbucket UUIDs for some of the actives in Own. The command fails if one
-	// differs, because the engine must have crashed. This check works even with agents or engines for
-	// which the check of Load doesn't.
+	// differs, because the engine must have crashed. This check works even with agents or engines
+	// for which the check of Load doesn't.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 
@@ -148,8 +148,8 @@ type Erase struct {
 	//   - If Deleted is set, the bucket has been deleted from the cluster, so its copies stay
 	//     deleted. Otherwise the bucket was flushed, and the copies are created again, empty and in
 	//     their old states.
-	//   - Actives lists the vbuckets that may be active again after a flush. Any other copy that was
-	//     active becomes dead.
+	//   - Actives lists the vbuckets that may be active again after a flush. Any other copy that
+	//     was active becomes dead.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`

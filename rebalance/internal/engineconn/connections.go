@@ -21,9 +21,9 @@ type Connections struct {
 	// invalidates every connection's cached knowledge that traffic is enabled: see [admission].
 	shut atomic.Int64
 	// loaded maps a [bucketOn] to its [loadedSeqnos]: the seqnos that the active copies had on disk
-	// when a restarted engine loaded them. Sending a collections manifest can make the engine forget
-	// these seqnos (see loaded.go), so they are saved here first. An entry is removed when the
-	// bucket's traffic is enabled, or when the bucket is deleted.
+	// when a restarted engine loaded them. Sending a collections manifest can make the engine
+	// forget these seqnos (see loaded.go), so they are saved here first. An entry is removed when
+	// the bucket's traffic is enabled, or when the bucket is deleted.
 	loaded sync.Map
 
 	mu sync.Mutex

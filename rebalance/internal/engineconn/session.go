@@ -56,8 +56,8 @@ type KV interface {
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
 	// Pin returns a KV that is tied to the current connection: if that connection breaks, its calls
-	// fail instead of reconnecting. So they can't reach an engine that has restarted. It need not be
-	// closed.
+	// fail instead of reconnecting. So they can't reach an engine that has restarted. It need not
+	// be closed.
 	//
 	// Pin also returns the incarnation ID, which changes each time the engine loads the bucket. The
 	// ID is empty if the bucket was loaded without one.

@@ -328,10 +328,10 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// An active that has missed the flush may have gone on accepting writes after the flush was
-			// reported as done. Erasing it now deletes those writes, so report a possible loss. The same
-			// goes for its replicas, which may have the only surviving copies of those writes if the
-			// active never returns.
+			// An active that has missed the flush may have gone on accepting writes after the flush
+			// was reported as done. Erasing it now deletes those writes, so report a possible loss.
+			// The same goes for its replicas, which may have the only surviving copies of those
+			// writes if the active never returns.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

@@ -31,9 +31,9 @@ import (
 // have been compared with all others. The field Recheck makes package scrub compare the copies in
 // the chain, even if the finding has ended.
 type Finding struct {
-	// Copies has what is known about each copy that is involved, by node. It may include copies that
-	// have left the chain. While the map has entries, any copy that it doesn't list is not trusted:
-	// see [Finding.IsGood].
+	// Copies has what is known about each copy that is involved, by node. It may include copies
+	// that have left the chain. While the map has entries, any copy that it doesn't list is not
+	// trusted: see [Finding.IsGood].
 	//
 	// Invariant: Copies is empty unless some of the copies differ or are unreadable. A finding is
 	// called open while Copies isn't empty.
@@ -41,21 +41,21 @@ type Finding struct {
 	// Right says which copies have the correct documents, or is 0 if that is unknown. Equal copies
 	// share a number, their [Copy].Variant, and Right is the number of the correct ones.
 	//
-	// It is set when an operator chooses a copy, or when the copies only differ in their expiries and
-	// one copy has the latest ones. It goes back to 0 when a comparison finds a new difference.
+	// It is set when an operator chooses a copy, or when the copies only differ in their expiries
+	// and one copy has the latest ones. It goes back to 0 when a comparison finds a new difference.
 	Right int `json:"right,omitempty"`
 	// Kind says how the copies differed in the latest comparison that found a difference.
 	Kind cluster.DifferenceKind `json:"kind,omitempty"`
 	// Base is the node that the other copies were compared with in the latest comparison that found
 	// a difference. It had the active at that time. Its copy may have been deleted since.
 	Base string `json:"base,omitempty"`
-	// Values means that the difference was found by a comparison that included the documents' values.
-	// Later comparisons must include the values too, or they could wrongly conclude that the
-	// difference is gone.
+	// Values means that the difference was found by a comparison that included the documents'
+	// values. Later comparisons must include the values too, or they could wrongly conclude that
+	// the difference is gone.
 	Values bool `json:"values,omitempty"`
-	// Obsolete lists the nodes that still have an unreadable or suspect copy, although the fault has
-	// been resolved for the copies in the chain. Such a copy must not be reused. A node stays listed
-	// until its copy is deleted.
+	// Obsolete lists the nodes that still have an unreadable or suspect copy, although the fault
+	// has been resolved for the copies in the chain. Such a copy must not be reused. A node stays
+	// listed until its copy is deleted.
 	//
 	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`

@@ -93,10 +93,10 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// If the active now equals a replica that is known to be correct, the active is normally correct
-	// too. But the two can also become equal because a faulty active has spoiled the replica. So
-	// don't draw that conclusion if a possibly better copy exists outside the chain: it may be the
-	// only correct one left.
+	// If the active now equals a replica that is known to be correct, the active is normally
+	// correct too. But the two can also become equal because a faulty active has spoiled the
+	// replica. So don't draw that conclusion if a possibly better copy exists outside the chain: it
+	// may be the only correct one left.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
@@ -205,9 +205,9 @@ func (f Finding) in(chain vbmap.Chain) Finding {
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
 		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
 	}
-	// Obsolete must not list a node that is in the chain. Such a node can only have rejoined because
-	// it had the vbucket's last copy, or because an older manager, which ignores findings, has put it
-	// back.
+	// Obsolete must not list a node that is in the chain. Such a node can only have rejoined
+	// because it had the vbucket's last copy, or because an older manager, which ignores findings,
+	// has put it back.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })
 	return f
 }

@@ -30,8 +30,8 @@ type Stop struct {
 	// earlier, the deadline is moved to the time when the call ended.
 	Deadline time.Time `json:"deadline"`
 	// BySystemd means that systemd has already begun to stop the engine. The leader then gives the
-	// node time to restart before it fails the node over, even if none of the node's actives could be
-	// moved away first.
+	// node time to restart before it fails the node over, even if none of the node's actives could
+	// be moved away first.
 	BySystemd bool `json:"certain,omitempty"`
 	// Kind was added in release 1.1. Older agents don't pass it on, and older leaders ignore it.
 	// With such a release, every stop is treated as [Certain]: the leader assumes that the engine

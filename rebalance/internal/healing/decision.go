@@ -139,8 +139,8 @@ type step struct {
 	// skipsFailed means that the step leaves out the copies or buckets on which earlier attempts
 	// have failed. It therefore doesn't have to wait for their backoff.
 	skipsFailed bool
-	// hasAwaitedDisks is only used for the failover at the end of a handover ([leaveStep]). It means
-	// that the other nodes have already been given time to write their changes to disk
+	// hasAwaitedDisks is only used for the failover at the end of a handover ([leaveStep]). It
+	// means that the other nodes have already been given time to write their changes to disk
 	// ([persistStep]), so the failover needn't wait for that again.
 	hasAwaitedDisks bool
 	// basis is the snapshot that led to the step.

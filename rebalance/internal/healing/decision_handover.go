@@ -112,10 +112,10 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		mustAbort := d.handoverRefusal(n) != nil || !hasTime
 		d.awaitStep(mustAbort)
 	case stopPersisting:
-		// We are waiting for the other nodes to write their changes to disk, so that we can tell the
-		// caller that the machine can be spared. Give up if that answer is no longer possible, for
-		// example because time is short. The step's own timeout isn't enough: it may have been set for
-		// an earlier request with a later deadline.
+		// We are waiting for the other nodes to write their changes to disk, so that we can tell
+		// the caller that the machine can be spared. Give up if that answer is no longer possible,
+		// for example because time is short. The step's own timeout isn't enough: it may have been
+		// set for an earlier request with a later deadline.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:

@@ -22,8 +22,8 @@ type history struct {
 	// has seen that the member doesn't have the lost writes. If the entry is false or missing, the
 	// member may have those writes.
 	Unrelated map[lossOn]bool
-	// Rejoining is the set of members that have been absent from a bucket's map, for example after a
-	// failover. They may still hold old copies from before their absence.
+	// Rejoining is the set of members that have been absent from a bucket's map, for example after
+	// a failover. They may still hold old copies from before their absence.
 	Rejoining map[string]bool
 }
 
@@ -81,9 +81,10 @@ func (f *facts) observeCopies() {
 				case isKnown:
 					unrelated[key] = before || isCompared
 				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
-					// This is the first time that we see this loss. Judge the node by the status only if the
-					// loss was found before the status was read. Otherwise the status may show the map from
-					// before the loss, so leave the question to the next status.
+					// This is the first time that we see this loss. Judge the node by the status
+					// only if the loss was found before the status was read. Otherwise the status
+					// may show the map from before the loss, so leave the question to the next
+					// status.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}

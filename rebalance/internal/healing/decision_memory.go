@@ -25,9 +25,9 @@ type memory struct {
 	//
 	// Invariant: at most one step of each kind is running.
 	running map[kind]*step
-	// failures holds the retry backoff of each step that has failed. An entry is removed when a retry
-	// succeeds without skipping any copy or bucket, or when [memory.observe] finds that the failure
-	// no longer matters. The steps that prepare a node for a planned stop have no backoff.
+	// failures holds the retry backoff of each step that has failed. An entry is removed when a
+	// retry succeeds without skipping any copy or bucket, or when [memory.observe] finds that the
+	// failure no longer matters. The steps that prepare a node for a planned stop have no backoff.
 	failures map[subject]failure
 	// stops has the progress of each stop, by node.
 	//

@@ -29,9 +29,9 @@ const (
 	// longestReplacement is how long it is assumed to take to replace a cluster's machines. No node
 	// should get permission to stop during that time.
 	//
-	// A replacement restarts the managers, so a new leader may take over in the middle of one. If the
-	// membership changed less than longestReplacement ago, the new leader therefore holds back all
-	// permissions to stop for [quietTime].
+	// A replacement restarts the managers, so a new leader may take over in the middle of one. If
+	// the membership changed less than longestReplacement ago, the new leader therefore holds back
+	// all permissions to stop for [quietTime].
 	longestReplacement = 10 * time.Minute
 )
 
@@ -149,9 +149,9 @@ func (d *decision) otherMembers(n node) (problem error) {
 			continue
 		}
 		// Normally n must not stop if another node has asked to stop too. But several
-		// [handover.Advisory] requests, which their callers may still call off, can arrive at once, and
-		// those still waiting must not block the first. So an advisory request is only blocked by a
-		// [handover.Certain] one, whose engine will stop whatever the leader answers.
+		// [handover.Advisory] requests, which their callers may still call off, can arrive at once,
+		// and those still waiting must not block the first. So an advisory request is only blocked
+		// by a [handover.Certain] one, whose engine will stop whatever the leader answers.
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned

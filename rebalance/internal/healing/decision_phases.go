@@ -115,8 +115,8 @@ type stopProgress struct {
 	// hasAwaitedDisks means that a [persistStep] has run to its end without being preempted, so the
 	// step isn't repeated. If the step has failed, the field doubt says so.
 	hasAwaitedDisks bool
-	// doubt, if set, says why it isn't safe to stop the node. It holds one of two reasons, which have
-	// to be remembered because the cluster's later state won't reveal them:
+	// doubt, if set, says why it isn't safe to stop the node. It holds one of two reasons, which
+	// have to be remembered because the cluster's later state won't reveal them:
 	//
 	//   - The node's last writes may not be on the other nodes' disks, because the wait for those
 	//     disks (the [persistStep]) failed or was skipped.

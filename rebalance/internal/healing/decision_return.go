@@ -117,8 +117,8 @@ func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 			buckets = append(buckets, doc.Name)
 		}
 	}
-	// Include any other healthy nodes that have been added back, but not yet rebalanced in. Their old
-	// copies may have changes that the actives lack. A rebalance refuses to run while an active
+	// Include any other healthy nodes that have been added back, but not yet rebalanced in. Their
+	// old copies may have changes that the actives lack. A rebalance refuses to run while an active
 	// member has such copies, unless it is allowed to discard them.
 	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
 	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)

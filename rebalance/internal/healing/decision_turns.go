@@ -22,13 +22,13 @@ import (
 // sections after it have the rules.
 
 const (
-	// ampleTime is enough time for a stopping node to hand over its vbuckets, so it never sets aside
-	// more. If its deadline is further away, it can spend the extra time waiting for the cluster to
-	// recover from earlier problems.
+	// ampleTime is enough time for a stopping node to hand over its vbuckets, so it never sets
+	// aside more. If its deadline is further away, it can spend the extra time waiting for the
+	// cluster to recover from earlier problems.
 	ampleTime = 2 * time.Minute
 	// slowestBoot limits how long a stopping node waits for another machine to come back from a
-	// planned reboot. It counts from when that machine handed over its vbuckets. The wait ends sooner
-	// if the stopping node's own deadline is only [ampleTime] away.
+	// planned reboot. It counts from when that machine handed over its vbuckets. The wait ends
+	// sooner if the stopping node's own deadline is only [ampleTime] away.
 	slowestBoot = 15 * time.Minute
 	// givenUpExpiry is how long a node's request to stop still counts after it has ended, if the
 	// engine isn't expected to stop, for example because permission was refused. The caller may

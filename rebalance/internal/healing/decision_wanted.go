@@ -111,8 +111,8 @@ func (d *decision) isReplaced(m member) bool {
 	// member counts as replaced in two cases:
 	//
 	//   - The member is dead.
-	//   - The caller has assigned the member's old address to another node. The member may then only
-	//     look alive, because without an agent, that node's engine would be mistaken for it.
+	//   - The caller has assigned the member's old address to another node. The member may then
+	//     only look alive, because without an agent, that node's engine would be mistaken for it.
 	//
 	// The second case doesn't apply if the new address belongs to another member with data. The
 	// caller may then just have mixed up two working nodes.
@@ -145,9 +145,9 @@ func (d *decision) offerMembers() {
 	for _, m := range d.Goal.members {
 		switch {
 		case m.isActive, !m.isWanted && !m.isNeeded:
-			// Don't add the member back if it is already active, or if it is to be removed and no bucket
-			// depends on it. A member that is to be removed but still has vbuckets does get added back
-			// below, so that a rebalance can move them away.
+			// Don't add the member back if it is already active, or if it is to be removed and no
+			// bucket depends on it. A member that is to be removed but still has vbuckets does get
+			// added back below, so that a rebalance can move them away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
 		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
@@ -197,8 +197,8 @@ func (d *decision) offerRebalance() {
 	case len(inTheWay) > 0 && len(present) == 1:
 		d.waitf("no other node can take the data of %s", inTheWay[0])
 	case len(inTheWay) > 0: // a wanted node can only join once the member at its address has left
-		// Move the member's vbuckets away, but don't remove it from the cluster yet. The rebalance may
-		// reveal that writes were lost, and the member has to stay if it may have those writes.
+		// Move the member's vbuckets away, but don't remove it from the cluster yet. The rebalance
+		// may reveal that writes were lost, and the member has to stay if it may have those writes.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
@@ -210,8 +210,8 @@ func (d *decision) offerRebalance() {
 	default:
 		// No rebalance is needed. Mark the data as balanced, which allows failed-over nodes to be
 		// removed. But don't if the cluster is to have a single node although a bucket should have
-		// replicas. The old copies on the failed-over nodes are then the only fallback, so those nodes
-		// must stay.
+		// replicas. The old copies on the failed-over nodes are then the only fallback, so those
+		// nodes must stay.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }
@@ -231,8 +231,9 @@ func (d *decision) offerRemovals() {
 		switch missing := d.missingWrites(m.Name); {
 		case m.isWanted: // it stays
 		case m.isNeeded, !d.isBalanced && !m.isActive && !m.isInTheWay:
-			// A node stays while a bucket depends on it. A failed-over node also stays until the data is
-			// balanced, because its old copies are the only fallback until the replicas are rebuilt.
+			// A node stays while a bucket depends on it. A failed-over node also stays until the
+			// data is balanced, because its old copies are the only fallback until the replicas are
+			// rebuilt.
 			d.waitf("%s has yet to leave", m.Name)
 		case missing != "":
 			d.askConsent(fmt.Errorf("%s may have writes that the cluster lacks: %s", m.Name, missing), "RemoveNode")

@@ -179,9 +179,10 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// A failover for a planned stop needs none of the code below. The limit on automatic failovers
-		// (max_nodes) doesn't apply, so the incident doesn't mention it. And the node is added back
-		// automatically even if a rebalance was removing it, because its copies may be needed.
+		// A failover for a planned stop needs none of the code below. The limit on automatic
+		// failovers (max_nodes) doesn't apply, so the incident doesn't mention it. And the node is
+		// added back automatically even if a rebalance was removing it, because its copies may be
+		// needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -276,20 +277,20 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// An incident that still needs an operator is a refused failover. If its nodes are failed over
-		// nevertheless, the failover was partial: it skipped some buckets, which are waiting for the
-		// nodes to come back. Don't give the usual advice to rebalance for these nodes, because a
-		// rebalance would be refused.
+		// An incident that still needs an operator is a refused failover. If its nodes are failed
+		// over nevertheless, the failover was partial: it skipped some buckets, which are waiting
+		// for the nodes to come back. Don't give the usual advice to rebalance for these nodes,
+		// because a rebalance would be refused.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// Give advice about those of the incident's nodes that are failed over now. Skip a node whose
-			// current failover is unrelated to this incident, because the node has been back since, or an
-			// operator has taken charge of it. Assume so if both of these hold:
+			// Give advice about those of the incident's nodes that are failed over now. Skip a node
+			// whose current failover is unrelated to this incident, because the node has been back
+			// since, or an operator has taken charge of it. Assume so if both of these hold:
 			//
-			//   - The incident isn't part of the count of automatic failovers, because it was a planned
-			//     stop or the count has been reset.
+			//   - The incident isn't part of the count of automatic failovers, because it was a
+			//     planned stop or the count has been reset.
 			//   - The node isn't going to be added back automatically.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {

@@ -58,9 +58,9 @@ type machine struct {
 	changed time.Time
 	// returned is the last time that a node came back after its failover had become due.
 	returned time.Time
-	// cutOff means that a failover was refused because too few nodes seemed to be up, so the manager
-	// itself may be cut off from them. Once a majority is up again, every node's downtime is counted
-	// from zero.
+	// cutOff means that a failover was refused because too few nodes seemed to be up, so the
+	// manager itself may be cut off from them. Once a majority is up again, every node's downtime
+	// is counted from zero.
 	cutOff bool
 	disks  disks
 
@@ -100,10 +100,10 @@ func (m *machine) observe(f *facts) (check []string) {
 	m.follow(f)
 	nodes := m.dueNodes()
 	if nodes == nil && !f.hasMajority() {
-		// Most nodes seem to be down. A failover will be refused, but it still has to be considered, so
-		// that the refusal gets reported. Normally a node with an unresponsive agent only counts as
-		// down if another node confirms that. There may be no node left to do so, so include
-		// unconfirmed outages too.
+		// Most nodes seem to be down. A failover will be refused, but it still has to be
+		// considered, so that the refusal gets reported. Normally a node with an unresponsive agent
+		// only counts as down if another node confirms that. There may be no node left to do so, so
+		// include unconfirmed outages too.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -118,9 +118,9 @@ func (m *machine) observe(f *facts) (check []string) {
 		m.checked, m.decision = nil, nil
 		return nil
 	case onlyWaiting && f.whyBusy() != nil && m.decision != nil:
-		// These nodes are already failed over, except in some buckets where that was unsafe. Keep the
-		// previous decision, which explains why. A new one would replace that explanation with "the
-		// manager is busy".
+		// These nodes are already failed over, except in some buckets where that was unsafe. Keep
+		// the previous decision, which explains why. A new one would replace that explanation with
+		// "the manager is busy".
 		return nil
 	}
 	if err := cmp.Or(f.refusal(nodes), f.whyBusy()); err != nil {
@@ -169,9 +169,9 @@ func (m *machine) follow(f *facts) {
 	}
 	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
-		// There is no point in failing over a node that holds no copies, unless it is in the middle of
-		// being added back. It may then already be one of a bucket's servers, and would keep that
-		// bucket's replicas from being rebuilt.
+		// There is no point in failing over a node that holds no copies, unless it is in the middle
+		// of being added back. It may then already be one of a bucket's servers, and would keep
+		// that bucket's replicas from being rebuilt.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {

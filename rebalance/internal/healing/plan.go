@@ -101,9 +101,9 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 			return refuse(cluster.RefusedNoCopy, "%s", lost.Losses())
 		}
 		silent = lists.Union(silent, lists.Exclude(left, up...))
-		// A node can be up and still be failed over, because its disk is bad. It then refuses writes,
-		// but serves reads. Failing it over gains nothing if all the nodes that could take over are
-		// full, and so refuse writes too.
+		// A node can be up and still be failed over, because its disk is bad. It then refuses
+		// writes, but serves reads. Failing it over gains nothing if all the nodes that could take
+		// over are full, and so refuse writes too.
 		if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
 			successors = lists.Union(successors, left)
 		}

@@ -39,9 +39,9 @@ type process struct {
 	// means that the next one is being gathered.
 	survey      survey
 	isSurveying bool
-	// operatorRun is the ID of the last rebalance that an operator started. The field replaced is the
-	// automatic rebuild of replicas that was scheduled at that time. If the rebalance fails, and
-	// leaves any bucket untouched, that rebuild is scheduled again.
+	// operatorRun is the ID of the last rebalance that an operator started. The field replaced is
+	// the automatic rebuild of replicas that was scheduled at that time. If the rebalance fails,
+	// and leaves any bucket untouched, that rebuild is scheduled again.
 	operatorRun string
 	replaced    *catalog.PendingRebuild
 	// cancel cancels the latest automatic step of each kind.
@@ -58,8 +58,8 @@ type (
 		probe     *probe
 		witnesses []string
 	}
-	// A decided message announces that a failover is starting. A tried message carries the result of
-	// an attempted failover.
+	// A decided message announces that a failover is starting. A tried message carries the result
+	// of an attempted failover.
 	decided struct{ plan plan }
 	tried   struct {
 		nodes []string

@@ -36,13 +36,13 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 		endFailbacks(h, s.order.Failbacks)
 	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
 		// An operator has stopped a rebuild of replicas that [Service.Reconcile] started. (Unlike
-		// automatic rebuilds, these leave h.Rebuild nil.) Record the cancellation, so that Reconcile
-		// doesn't start the rebuild again.
+		// automatic rebuilds, these leave h.Rebuild nil.) Record the cancellation, so that
+		// Reconcile doesn't start the rebuild again.
 		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
-		// There is nothing to record: either the step isn't a rebuild of replicas, or that rebuild was
-		// cancelled or replaced while the step ran. In all the cases below, the step is part of the
-		// rebuild in h.Rebuild.
+		// There is nothing to record: either the step isn't a rebuild of replicas, or that rebuild
+		// was cancelled or replaced while the step ran. In all the cases below, the step is part of
+		// the rebuild in h.Rebuild.
 	case s.order.Buckets == nil:
 		h.EndRebuild(now, s.basis.rebuildResult())
 	case r == nil: // the step has failed before its rebalance started, and is retried soon
@@ -213,10 +213,10 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
 	if r.Outcome != cluster.Failed {
-		// The rebalance has just placed the actives of these buckets, so drop any stored plans to move
-		// actives back (failbacks). That was already done when the rebalance began, but there may be
-		// new ones: the rebalance also runs repairs, and a repair stores a failback when it promotes a
-		// replica.
+		// The rebalance has just placed the actives of these buckets, so drop any stored plans to
+		// move actives back (failbacks). That was already done when the rebalance began, but there
+		// may be new ones: the rebalance also runs repairs, and a repair stores a failback when it
+		// promotes a replica.
 		endFailbacksIn(h, r.Buckets)
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced

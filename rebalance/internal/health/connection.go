@@ -67,8 +67,8 @@ type connection struct {
 	idle    IdleSince
 
 	// These fields are only used by the checks of the buckets, one goroutine at a time. The map
-	// loaded lets a check skip idle buckets that the node is known to serve. For each such bucket, it
-	// holds the time at which the bucket became idle.
+	// loaded lets a check skip idle buckets that the node is known to serve. For each such bucket,
+	// it holds the time at which the bucket became idle.
 	usage  usageReader
 	loaded map[string]time.Time
 

@@ -41,10 +41,10 @@ type usageReader struct {
 	last map[string]usageReading
 	// count is how many times any bucket's statistics have been read.
 	count uint64
-	// others detects requests to idle buckets without reading those buckets. It is the engine's total
-	// request count, minus each bucket's count as of its last reading. If this difference is
-	// unchanged at the next check, none of the unread buckets has had a request. It needn't be zero:
-	// for example, it includes the requests to deleted buckets.
+	// others detects requests to idle buckets without reading those buckets. It is the engine's
+	// total request count, minus each bucket's count as of its last reading. If this difference is
+	// unchanged at the next check, none of the unread buckets has had a request. It needn't be
+	// zero: for example, it includes the requests to deleted buckets.
 	others uint64
 }
 

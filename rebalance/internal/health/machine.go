@@ -31,9 +31,9 @@ const (
 	// many start at once in large clusters.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
-	// bucketDelay offsets the checks of a node's buckets, so that each runs just after the janitor's
-	// poll of the vbuckets, which has the same interval. A check can then use that poll's fresh
-	// results to tell which buckets are idle.
+	// bucketDelay offsets the checks of a node's buckets, so that each runs just after the
+	// janitor's poll of the vbuckets, which has the same interval. A check can then use that poll's
+	// fresh results to tell which buckets are idle.
 	bucketDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take
 	// a moment to load.

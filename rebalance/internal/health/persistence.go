@@ -38,8 +38,8 @@ type mark struct {
 
 // backlog follows the unpersisted changes of one bucket on one node.
 type backlog struct {
-	// copies is the state of the node's copies at the latest poll. The field polled is when that poll
-	// was sent.
+	// copies is the state of the node's copies at the latest poll. The field polled is when that
+	// poll was sent.
 	copies map[uint16]workercmd.Copy
 	load   string
 	polled time.Time

@@ -109,8 +109,9 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
 	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
 		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
-		// Don't promise an automatic failover if another node is in a crash loop. Each of its crashes
-		// may leave too few nodes up for a failover, or take away a copy that the failover needs.
+		// Don't promise an automatic failover if another node is in a crash loop. Each of its
+		// crashes may leave too few nodes up for a failover, or take away a copy that the failover
+		// needs.
 		interferes := func(m cluster.Member) bool {
 			return m.Membership == cluster.Active && !slices.Contains(down, m.Name) && !healthOf(m.Name).CrashingSince.IsZero()
 		}
@@ -244,9 +245,9 @@ func adviceForMissingCopies(
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
-		// Only advise finishing the node's failover if that loses no data. The check for that assumes
-		// that every other node still has all its data, even if it is down. A restarting node may have
-		// lost some, so give no such advice while any node is restarting.
+		// Only advise finishing the node's failover if that loses no data. The check for that
+		// assumes that every other node still has all its data, even if it is down. A restarting
+		// node may have lost some, so give no such advice while any node is restarting.
 		case !restarting && safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}

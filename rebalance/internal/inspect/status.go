@@ -128,9 +128,9 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
 			// Report whether it is safe to advise failing the node over.
 			//
-			// If the janitor's last run was waiting for nodes that have since come back, the manager's
-			// view of what a failover would lose is out of date, and the failover may be refused. Adding
-			// the node back works even then, so prefer that if it is possible.
+			// If the janitor's last run was waiting for nodes that have since come back, the
+			// manager's view of what a failover would lose is out of date, and the failover may be
+			// refused. Adding the node back works even then, so prefer that if it is possible.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false

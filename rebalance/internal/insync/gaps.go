@@ -131,9 +131,9 @@ type poll struct {
 	// restarts says, for each node that has answered, whether and how its engine has restarted
 	// since the previous poll.
 	restarts map[string]restart
-	// suspect means that an engine may have crashed after clients were let into the bucket. The crash
-	// may have wiped out everything that they wrote, so empty copies don't prove that the bucket was
-	// never written to.
+	// suspect means that an engine may have crashed after clients were let into the bucket. The
+	// crash may have wiped out everything that they wrote, so empty copies don't prove that the
+	// bucket was never written to.
 	suspect bool
 }
 
@@ -254,9 +254,9 @@ func (t *Tracker) track(p *poll) bool {
 		vb := uint16(i)
 		served = served && p.serves(vb, chain.Active())
 		if t.recordLost && p.serves(vb, chain.Active()) {
-			// The tracker's stored record was unreadable, so every copy was marked as out of sync as a
-			// precaution. Undo that for an active that serves clients, because a manager only lets
-			// clients onto a node after it has dealt with any data loss there.
+			// The tracker's stored record was unreadable, so every copy was marked as out of sync
+			// as a precaution. Undo that for an active that serves clients, because a manager only
+			// lets clients onto a node after it has dealt with any data loss there.
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -306,9 +306,9 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The copy may have lost writes in a restart. Mark that as undecided if the other copies could
-		// still prove otherwise when they answer. They can only clear a suspicion that stems from the
-		// restart, so don't if there was already another reason to suspect a loss.
+		// The copy may have lost writes in a restart. Mark that as undecided if the other copies
+		// could still prove otherwise when they answer. They can only clear a suspicion that stems
+		// from the restart, so don't if there was already another reason to suspect a loss.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):

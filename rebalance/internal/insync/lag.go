@@ -34,8 +34,8 @@ const (
 	// before the loss. The value is two poll intervals rather than one, because even a healthy
 	// replica may not have reached the seqno from the active's last poll yet.
 	//
-	// The time of the loss is only known to within a second. So a failover loses at most 4 s + 1 s =
-	// 5 s of non-durable writes.
+	// The time of the loss is only known to within a second. So a failover loses at most 4 s + 1 s
+	// = 5 s of non-durable writes.
 	maxProofAge = 2 * WatchInterval
 	// snapshotSpacing is the minimum time between two polls whose results are both kept as a
 	// [snapshot]. It bounds the number of snapshots when polls follow each other closely.
@@ -134,8 +134,9 @@ func (t *Tracker) noteSignsOfLife(p *poll) {
 			t.node(name).serving = later(t.node(name).serving, p.At)
 		}
 		for producer := range answer.Heard {
-			// Traffic from a producer normally shows that it may still be accepting writes. That doesn't
-			// hold just after a restart, when it talks to its replicas before it is opened to clients.
+			// Traffic from a producer normally shows that it may still be accepting writes. That
+			// doesn't hold just after a restart, when it talks to its replicas before it is opened
+			// to clients.
 			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits
 			if at := (link{producer, name}); t.heard[at].IsZero() || (producer != name && streamsFrom(answer, producer) && !restarted) {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
@@ -196,9 +197,9 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
-		// Neither the replica nor its active has answered, so postpone the judgement. When the replica
-		// answers again, it may turn out to have kept up. If the active resumes serving clients first,
-		// the check at the top of this function applies instead.
+		// Neither the replica nor its active has answered, so postpone the judgement. When the
+		// replica answers again, it may turn out to have kept up. If the active resumes serving
+		// clients first, the check at the top of this function applies instead.
 		return false
 	case lastState == mcbp.VBucketDead:
 		return false // a dead copy took no writes that the replica could have missed
@@ -209,8 +210,8 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
 		// The active has restarted without losing anything, so the replica can be compared with it
-		// directly. There is no sign of lag: the replica either has all the active's changes, or hasn't
-		// answered.
+		// directly. There is no sign of lag: the replica either has all the active's changes, or
+		// hasn't answered.
 		return false
 	}
 	lost, judged := t.lostAt(p.At, c)

@@ -148,17 +148,17 @@ func (t *Tracker) Decided(
 	t.noteUnwatchedBuild(vb, before, after, answers[active.Node].Copies[vb].HighSeqno)
 	if !t.inSync(active) {
 		t.closeGap(active)
-		// The new active wasn't in sync, so a replica that was dropped from the topology earlier may
-		// have confirmed writes that the new active lacks. Count such replicas towards durable writes
-		// again.
+		// The new active wasn't in sync, so a replica that was dropped from the topology earlier
+		// may have confirmed writes that the new active lacks. Count such replicas towards durable
+		// writes again.
 		t.Reinstate(vb, [][]string{after})
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	// If the chain changes, mark each replica that is behind the new active as out of sync, until it
-	// has caught up. Copies that have left the chain may have confirmed writes that such a replica
-	// lacks. This release tracks those copies, but a manager of an older release may take over, and
-	// it only understands the out-of-sync mark.
+	// If the chain changes, mark each replica that is behind the new active as out of sync, until
+	// it has caught up. Copies that have left the chain may have confirmed writes that such a
+	// replica lacks. This release tracks those copies, but a manager of an older release may take
+	// over, and it only understands the out-of-sync mark.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -196,9 +196,10 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		// The engine only aborts the writes left over from the previous active at the moment when its
-		// topology loses the majority. This topology has no majority to begin with. No client's durable
-		// write can be pending under it either, so the engine has no reason to abort anything.
+		// The engine only aborts the writes left over from the previous active at the moment when
+		// its topology loses the majority. This topology has no majority to begin with. No client's
+		// durable write can be pending under it either, so the engine has no reason to abort
+		// anything.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}

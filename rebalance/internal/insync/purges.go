@@ -26,11 +26,11 @@ import (
 // purge is what the tracker knows about the purged tombstones of a vbucket. The zero value means
 // that it knows nothing.
 type purge struct {
-	// seqno is the highest recorded purge seqno of any active from which one of the vbucket's copies
-	// was built or has caught up.
+	// seqno is the highest recorded purge seqno of any active from which one of the vbucket's
+	// copies was built or has caught up.
 	seqno uint64
-	// known is true if no copy of the vbucket was built from a copy whose purge seqno was higher than
-	// the one recorded here. If it is false, the recorded seqno is only a lower bound.
+	// known is true if no copy of the vbucket was built from a copy whose purge seqno was higher
+	// than the one recorded here. If it is false, the recorded seqno is only a lower bound.
 	known bool
 }
 

@@ -27,8 +27,8 @@ type record struct {
 	// Epoch and VotersEpoch are both written with the value of [facts].epoch. Releases before 0.6
 	// only know Epoch, and this release only reads VotersEpoch.
 	//
-	// The duplication reveals whether such an old release has rewritten the record. It drops the keys
-	// that it doesn't know, including Departed and VotersEpoch. The epoch then reads as 0, so
+	// The duplication reveals whether such an old release has rewritten the record. It drops the
+	// keys that it doesn't know, including Departed and VotersEpoch. The epoch then reads as 0, so
 	// [Tracker.CheckEpoch] assumes that copies may have left their chains without being recorded.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`

@@ -27,8 +27,8 @@ type incarnation struct {
 	// even while traffic is disabled.
 	Admitted bool `json:"admitted,omitempty"`
 	// Emptied means that the bucket was flushed while the node was closed to clients. The node's
-	// copies are empty and take no writes, so a restart can't lose anything. The next poll therefore
-	// doesn't check the node for a restart, and clears this field.
+	// copies are empty and take no writes, so a restart can't lose anything. The next poll
+	// therefore doesn't check the node for a restart, and clears this field.
 	Emptied bool `json:"emptied,omitempty"`
 	// Refused is the ID of the node's last incarnation that has refused the command to let clients
 	// in: see refused.go. The value is carried over to later incarnations, until one of them lets
@@ -66,9 +66,9 @@ type branchSummary struct {
 	// Sample is the newest branch of one of the node's copies. A restarted node is asked whether it
 	// still has that branch: see [Tracker.Suspects].
 	Sample Branch `json:"sample,omitzero"`
-	// Branched is non-zero if the actives' newest failover log entries differ from those in the files
-	// that the engine started from. It is the amount by which Branches has changed since that start,
-	// but only zero or non-zero matters.
+	// Branched is non-zero if the actives' newest failover log entries differ from those in the
+	// files that the engine started from. It is the amount by which Branches has changed since that
+	// start, but only zero or non-zero matters.
 	Branched uint64 `json:"branched,omitempty"`
 	// Addr is the node's address. A restart at another address never counts as clean: the files may
 	// have been copied to a new machine, and the old engine may have kept taking writes after that.
@@ -167,8 +167,8 @@ const (
 	// whether its stop was clean. A crash is recognised by the new entry that it adds to the
 	// failover log of each active, and this node has no active.
 	unproved
-	// killed means that the restart is treated as a crash. This is the default if nothing shows that
-	// the stop was harmless. It also applies if the engine came back with older files.
+	// killed means that the restart is treated as a crash. This is the default if nothing shows
+	// that the stop was harmless. It also applies if the engine came back with older files.
 	killed
 	// stillRefusing means that the engine has been closed to clients since the last poll, and may
 	// have been killed again meanwhile. There is no way to tell, because this engine reports no
@@ -298,8 +298,8 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
 		// The node hasn't served clients since its previous start, and the janitor may have set its
-		// actives to dead meanwhile. The sum of the actives' seqnos would then shrink although nothing
-		// was lost. So only compare the sum over all copies, whatever their state.
+		// actives to dead meanwhile. The sum of the actives' seqnos would then shrink although
+		// nothing was lost. So only compare the sum over all copies, whatever their state.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -329,9 +329,9 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 			aged = append(aged, name)
 		}
 		// If the node has lost a failover log entry that it used to have, its files must have been
-		// replaced. But skip an engine that had refused to let clients in because it couldn't write to
-		// its disk. Its newest entry never reached the disk, so a restart loses that entry even with
-		// the same files.
+		// replaced. But skip an engine that had refused to let clients in because it couldn't write
+		// to its disk. Its newest entry never reached the disk, so a restart loses that entry even
+		// with the same files.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -394,15 +394,15 @@ type disk struct {
 	// unsaved has, by vbucket, the seqno that the node must persist to have all changes up to this
 	// poll on disk. Later polls check for these seqnos: see [persistGoal].
 	unsaved map[uint16]uint64
-	// late means that the time up to which the node has all changes on disk ([facts].savedUntil) must
-	// not advance at this poll. There are two causes:
+	// late means that the time up to which the node has all changes on disk ([facts].savedUntil)
+	// must not advance at this poll. There are two causes:
 	//   - The node hasn't yet persisted the seqnos noted at an earlier poll: see [persistGoal].
 	//   - One of its replicas may have missed changes, because that replica's active serves no
 	//     clients.
 	late bool
-	// reopens has an entry for each copy that has just caught up, but only in memory, so that a crash
-	// would set it back again. The entry is the time from which the copy was missing changes, its
-	// former [Gap].Since.
+	// reopens has an entry for each copy that has just caught up, but only in memory, so that a
+	// crash would set it back again. The entry is the time from which the copy was missing changes,
+	// its former [Gap].Since.
 	reopens []time.Time
 }
 
@@ -410,9 +410,9 @@ type disk struct {
 // disk yet. If so, it records that in the node's entry in the given map.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	vbCopy := p.copy(c.VB, c.Node)
-	// If the persisted seqno is in the middle of a DCP snapshot, the copy on disk is only complete up
-	// to the start of that snapshot. We ignore that, so we may underestimate what a crash loses by up
-	// to one snapshot.
+	// If the persisted seqno is in the middle of a DCP snapshot, the copy on disk is only complete
+	// up to the start of that snapshot. We ignore that, so we may underestimate what a crash loses
+	// by up to one snapshot.
 	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno

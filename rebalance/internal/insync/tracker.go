@@ -34,22 +34,22 @@ type facts struct {
 	// lose, so polls open no gaps, not even for a missing copy. Once it is set, it stays set.
 	tracking bool
 	// epoch is the bucket's latest epoch for which these facts are known to be complete. Every
-	// manager raises the bucket's epoch before it changes chains or topologies. So a higher epoch in
-	// the bucket's document means that an older release, which doesn't maintain these facts, may have
-	// made such changes: see [Tracker.CheckEpoch].
+	// manager raises the bucket's epoch before it changes chains or topologies. So a higher epoch
+	// in the bucket's document means that an older release, which doesn't maintain these facts, may
+	// have made such changes: see [Tracker.CheckEpoch].
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
 	// whenever the facts change, and otherwise after [storeInterval].
 	noted time.Time
 
-	// gaps describes what each out-of-sync copy may lack. A copy in a chain is in sync if and only if
-	// it has no entry. Copies outside their chains aren't tracked: [Tracker.Observe] drops their
+	// gaps describes what each out-of-sync copy may lack. A copy in a chain is in sync if and only
+	// if it has no entry. Copies outside their chains aren't tracked: [Tracker.Observe] drops their
 	// entries, so they must not be taken for in sync.
 	gaps map[Key]Gap
 	// unadmitted lists the restarted actives that a repair has yet to compare with their vbuckets'
 	// other copies. The value is the seqno that the active had on disk at startup. The comparison
-	// can't use the current seqno, because a restarted engine makes changes of its own even before it
-	// lets clients in: see unadmitted.go.
+	// can't use the current seqno, because a restarted engine makes changes of its own even before
+	// it lets clients in: see unadmitted.go.
 	//
 	// Invariant: the node of each entry also has an entry in the field incarnations.
 	unadmitted map[Key]uint64
@@ -102,18 +102,18 @@ type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals holds, for each out-of-sync replica, the seqno that it must reach to count as caught up.
-	// This is its active's high seqno at the previous poll. It is only set while the active serves
-	// clients.
+	// goals holds, for each out-of-sync replica, the seqno that it must reach to count as caught
+	// up. This is its active's high seqno at the previous poll. It is only set while the active
+	// serves clients.
 	goals map[Key]uint64
 	// proofs holds, by vbucket, the progress in proving that removed copies no longer count towards
 	// durable writes: see [proof]. Discarding an entry is always safe, because the copies are then
 	// simply assumed to still count.
 	proofs map[uint16]proof
 
-	// handover approximates when this manager took over from the previous one. It is the time of the
-	// last poll that the previous manager stored, or zero if that is unknown. It has nothing to do
-	// with a node handing over its actives.
+	// handover approximates when this manager took over from the previous one. It is the time of
+	// the last poll that the previous manager stored, or zero if that is unknown. It has nothing to
+	// do with a node handing over its actives.
 	handover time.Time
 	// recordLost means that the stored record was unreadable, so that [Load] has marked every copy
 	// as not in sync. The first call of [Tracker.Observe] clears this flag, and marks the actives
@@ -145,9 +145,9 @@ type node struct {
 	// The field unanswered is when the node began to miss polls, or zero while it answers. Only the
 	// polls that are passed to [Tracker.Observe] count.
 	//
-	// The field serving is the latest time at which the node may have served clients, or zero if this
-	// manager doesn't know. If the node is lost, the replicas of its actives must have kept up until
-	// that time to count as in sync.
+	// The field serving is the latest time at which the node may have served clients, or zero if
+	// this manager doesn't know. If the node is lost, the replicas of its actives must have kept up
+	// until that time to count as in sync.
 	unanswered, serving time.Time
 	// goneAtHandover means that the node was already down when this manager took over from the
 	// previous one, according to the record that the previous manager stored.

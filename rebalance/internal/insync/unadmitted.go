@@ -77,10 +77,10 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
-		// A stream into the restarted copy proves that the copy is in use. A stream out of it usually
-		// doesn't, because the consumer's agent may still be reporting a stream from before the
-		// restart. So only count an outgoing stream if that agent runs release 0.6, and therefore
-		// reports no incarnation ID.
+		// A stream into the restarted copy proves that the copy is in use. A stream out of it
+		// usually doesn't, because the consumer's agent may still be reporting a stream from before
+		// the restart. So only count an outgoing stream if that agent runs release 0.6, and
+		// therefore reports no incarnation ID.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}

@@ -95,12 +95,12 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// The node may have crashed, so the copy may have lost writes. The exception is a copy that has
-		// been out of service since an earlier restart, waiting to be compared with the other copies.
-		// It has taken no writes, so it had none to lose.
+		// The node may have crashed, so the copy may have lost writes. The exception is a copy that
+		// has been out of service since an earlier restart, waiting to be compared with the other
+		// copies. It has taken no writes, so it had none to lose.
 		//
-		// But an operator can promote such a copy without waiting for the comparison. That leaves the
-		// copy alone in its chain, so make no exception for chains with one member.
+		// But an operator can promote such a copy without waiting for the comparison. That leaves
+		// the copy alone in its chain, so make no exception for chains with one member.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1

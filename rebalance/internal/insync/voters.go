@@ -220,8 +220,8 @@ type proof struct {
 	// polls are ignored.
 	sent time.Time
 	// The field active names the node that completed the first stage of the proof: as the vbucket's
-	// active, it reported a topology without the removed copies. It is "" until then. If another node
-	// becomes active, the proof starts over with that node's report.
+	// active, it reported a topology without the removed copies. It is "" until then. If another
+	// node becomes active, the proof starts over with that node's report.
 	active string
 	// seqno is the high seqno that the active had when it reported the topology without the copies
 	// that are being removed. Those copies can't have confirmed any later write.
@@ -302,8 +302,8 @@ func (t *Tracker) NextTopology(
 ) (topology vbmap.Chain, excludes string, ok bool) {
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
 	// Only drop a replica from the topology if all other replicas keep up. Otherwise durable writes
-	// would have to wait for a lagging one, and we could never prove that the others have every write
-	// that the dropped replica confirmed.
+	// would have to wait for a lagging one, and we could never prove that the others have every
+	// write that the dropped replica confirmed.
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
 		return t.gaps[Key{vb, node}].Excluded ||

@@ -99,9 +99,9 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 			if !p.isStreaming(c) {
 				streamless[c.Key] = true
 			}
-			// Only treat a missing stream as a problem if it was missing at the previous poll too. A
-			// stream can be gone for a moment because a move is replacing it, or because the active died
-			// just after answering.
+			// Only treat a missing stream as a problem if it was missing at the previous poll too.
+			// A stream can be gone for a moment because a move is replacing it, or because the
+			// active died just after answering.
 			if p.isStreaming(c) || t.watched.streamless[c.Key] {
 				t.watchReplica(p, c)
 			}
@@ -145,14 +145,14 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node):
-		// The replica was dropped from the active's topology, and only its gap records that. So keep
-		// the gap until the janitor has put the replica back, even if it has caught up. Otherwise the
-		// tracker would assume that it counts towards durable writes.
+		// The replica was dropped from the active's topology, and only its gap records that. So
+		// keep the gap until the janitor has put the replica back, even if it has caught up.
+		// Otherwise the tracker would assume that it counts towards durable writes.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// If the replica has only caught up in memory, a crash would lose the changes that it has just
-		// received. The node's disk is then only complete up to when the replica fell behind, so move
-		// savedUntil back to that time.
+		// If the replica has only caught up in memory, a crash would lose the changes that it has
+		// just received. The node's disk is then only complete up to when the replica fell behind,
+		// so move savedUntil back to that time.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}

@@ -290,9 +290,9 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
-		// Also try to demote the copies on failed-over nodes that don't respond, because the request
-		// may still reach their agents. Skip that if the run is for particular buckets, or else a
-		// rebalance would wait for the timeout once per bucket.
+		// Also try to demote the copies on failed-over nodes that don't respond, because the
+		// request may still reach their agents. Skip that if the run is for particular buckets, or
+		// else a rebalance would wait for the timeout once per bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -324,8 +324,8 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
 	if request.Reason == ReasonFailover && request.Unattended {
-		// After a failover, replicas can't be rebuilt until this run has ended. To save time, skip the
-		// repair if a quick check finds nothing to do. But always repair a bucket in which some
+		// After a failover, replicas can't be rebuilt until this run has ended. To save time, skip
+		// the repair if a quick check finds nothing to do. But always repair a bucket in which some
 		// vbuckets have no active, because only a full repair reports those as lost.
 		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil &&
@@ -333,9 +333,9 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 	}
 	if !options.OnlyIfNeeded {
 		// Wait for this bucket's turn now, so that the repair starts from the latest version of the
-		// bucket's document. Left to itself, the repair reads the document first and waits afterwards.
-		// That only pays off with OnlyIfNeeded, where it lets all buckets share the messages for their
-		// initial checks.
+		// bucket's document. Left to itself, the repair reads the document first and waits
+		// afterwards. That only pays off with OnlyIfNeeded, where it lets all buckets share the
+		// messages for their initial checks.
 		awaitStart()
 	}
 	if request.Unattended {

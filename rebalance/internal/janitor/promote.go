@@ -26,10 +26,10 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
 	if errors.As(held, new(*cluster.HalfBuilt)) {
-		// The promoted copy never finished its first backfill, and no other copy is complete either.
-		// Documents may be gone for good, so record a possible loss. A choice between conflicting
-		// copies needs no such record, because the rejected copies keep the changes that the chosen one
-		// lacks.
+		// The promoted copy never finished its first backfill, and no other copy is complete
+		// either. Documents may be gone for good, so record a possible loss. A choice between
+		// conflicting copies needs no such record, because the rejected copies keep the changes
+		// that the chosen one lacks.
 		doc, err := j.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return err

@@ -33,8 +33,8 @@ type past struct {
 	Origins []origin `json:"origins,omitempty"`
 	// Branches is a checksum of the vbuckets' histories, as passed to [History.After] when the
 	// collection's maximum TTL was last changed, or 0 if it was unknown. If the checksum differs at
-	// the next change, a vbucket may have been flushed or recreated in between. That vbucket then has
-	// a new creation event for the collection.
+	// the next change, a vbucket may have been flushed or recreated in between. That vbucket then
+	// has a new creation event for the collection.
 	Branches uint32 `json:"branches,omitempty"`
 }
 
@@ -43,12 +43,12 @@ type past struct {
 type origin struct {
 	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest maximum TTL that may have applied to the collection since it moved away
-	// from Limit, or 0 if it never has. It only includes settings that have since been replaced, not
-	// the current one, and it never decreases.
+	// Highest is the highest maximum TTL that may have applied to the collection since it moved
+	// away from Limit, or 0 if it never has. It only includes settings that have since been
+	// replaced, not the current one, and it never decreases.
 	//
-	// If Highest is above Limit, the collection must not be set to Limit again. New copies would then
-	// apply that lower limit to documents that were written under the higher one.
+	// If Highest is above Limit, the collection must not be set to Limit again. New copies would
+	// then apply that lower limit to documents that were written under the higher one.
 	Highest int64 `json:"highest,omitempty"`
 }
 

@@ -19,9 +19,9 @@ const (
 	// maxUnverified is the maximum number of requests whose login hasn't been verified yet. The
 	// remaining request slots are reserved for users that have logged in.
 	maxUnverified = maxRequests / 2
-	// refusalDelay is how long the server waits before it rejects a wrong password. The request still
-	// counts against maxChecks and maxUnverified during that wait, which slows down attempts to guess
-	// passwords.
+	// refusalDelay is how long the server waits before it rejects a wrong password. The request
+	// still counts against maxChecks and maxUnverified during that wait, which slows down attempts
+	// to guess passwords.
 	refusalDelay = time.Second
 	// loginLifetime is how long a successful login is cached, maxLogins the size of the cache.
 	loginLifetime = time.Minute

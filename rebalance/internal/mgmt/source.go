@@ -27,8 +27,8 @@ type Source interface {
 // Engine is a node and the statistics that it reports.
 type Engine struct {
 	Addr string
-	// Name, IsDown and IsFailedOver are only set if [Source.Engines] was asked for all nodes, rather
-	// than for the nodes of one bucket.
+	// Name, IsDown and IsFailedOver are only set if [Source.Engines] was asked for all nodes,
+	// rather than for the nodes of one bucket.
 	Name                 string
 	IsDown, IsFailedOver bool
 	// Stats are the statistics of the engine and the bucket, or nil if the node doesn't answer. If

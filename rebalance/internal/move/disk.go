@@ -28,8 +28,8 @@ type diskWait struct {
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
 	interval time.Duration
-	// received lists the nodes that are known to have received all changes up to that seqno. They may
-	// not have persisted them yet.
+	// received lists the nodes that are known to have received all changes up to that seqno. They
+	// may not have persisted them yet.
 	received []string
 }
 
@@ -106,8 +106,8 @@ func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
 		effects = append(effects, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: seqno}))
 	}
 	if m.inSet {
-		// Skip the timer that detects a wait for the disks. Its purpose is to let other moves start in
-		// the meantime, but the moves of a [Set] all wait together anyway.
+		// Skip the timer that detects a wait for the disks. Its purpose is to let other moves start
+		// in the meantime, but the moves of a [Set] all wait together anyway.
 		return effects
 	}
 	m.waits.disk = diskWait{seqno: seqno, interval: firstDiskCheck}

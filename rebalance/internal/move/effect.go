@@ -138,8 +138,8 @@ type Failure struct {
 	Why  Reason
 	// Node is the node on which the step has failed. It is empty if the store has failed.
 	Node string
-	// Detail describes the failure. Depending on its kind, it says what the step was waiting for, how
-	// a copy differs from the active, or what the producer reported about a backfill.
+	// Detail describes the failure. Depending on its kind, it says what the step was waiting for,
+	// how a copy differs from the active, or what the producer reported about a backfill.
 	Detail string
 	// After is how long the step had made no progress when it failed.
 	After time.Duration

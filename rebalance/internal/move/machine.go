@@ -111,10 +111,10 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// Hand these streams over to the node's replication manager, so that it reopens them if they
-		// are lost. The move may have opened them itself, as their owner, and only a stream's owner may
-		// reopen it. Requesting them again with a token that names no owner ends that ownership, and
-		// doesn't interrupt streams that are open.
+		// Hand these streams over to the node's replication manager, so that it reopens them if
+		// they are lost. The move may have opened them itself, as their owner, and only a stream's
+		// owner may reopen it. Requesting them again with a token that names no owner ends that
+		// ownership, and doesn't interrupt streams that are open.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -173,14 +173,14 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost handles a race: a stream may end before its consumer has even replied to the request that
-	// opened it. The map holds the cause of the stream's end, by consumer, until that reply arrives.
-	// The move then fails with that cause.
+	// lost handles a race: a stream may end before its consumer has even replied to the request
+	// that opened it. The map holds the cause of the stream's end, by consumer, until that reply
+	// arrives. The move then fails with that cause.
 	lost map[string]error
 	// reopen is the set of consumers whose stream has ended before the step "stream" began. That is
-	// possible because a consumer may open its stream early, to save a round trip: see [ahead]. When
-	// the step then requests the stream, the consumer replies with the outdated result of the early
-	// attempt. So the step has to repeat its request to these consumers.
+	// possible because a consumer may open its stream early, to save a round trip: see [ahead].
+	// When the step then requests the stream, the consumer replies with the outdated result of the
+	// early attempt. So the step has to repeat its request to these consumers.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
@@ -351,9 +351,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
 		if answer, understood = value.(workercmd.Persisted); understood && answer.Again {
-			// The engine has timed out before the seqno was persisted, so repeat the request. This reply
-			// must not reset the watchdog, or a move to a copy that receives nothing would never time
-			// out. Real progress is detected separately, by polling the copy's seqnos.
+			// The engine has timed out before the seqno was persisted, so repeat the request. This
+			// reply must not reset the watchdog, or a move to a copy that receives nothing would
+			// never time out. Real progress is detected separately, by polling the copy's seqnos.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
 	case workercmd.ReadDigest:
@@ -516,8 +516,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// There is no need to wait for the move's outstanding commands. Workers run commands in order, so
-	// those commands complete before the ones that undo them.
+	// There is no need to wait for the move's outstanding commands. Workers run commands in order,
+	// so those commands complete before the ones that undo them.
 	return m.advance(), true
 }
 

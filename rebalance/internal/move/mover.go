@@ -54,12 +54,13 @@ type Mover struct {
 	// sizes estimates whether the vbuckets are nearly empty. If they are, up to mostSmall backfills
 	// may run at a time.
 	//
-	// mostSmall also applies, whatever the size of the vbuckets, when moves resume after waiting for
-	// their disks. It then limits how many moves on one node may be in their final steps: see
+	// mostSmall also applies, whatever the size of the vbuckets, when moves resume after waiting
+	// for their disks. It then limits how many moves on one node may be in their final steps: see
 	// [Mover.proceed].
 	sizes     sizeSample
 	mostSmall int
-	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a copy.
+	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a
+	// copy.
 	onlySwaps bool
 	// These two fields choose the sizes of the batches of swaps after [Mover.Hurry] was called, and
 	// are nil until then. The field starts is for batches of swaps that have yet to start. The
@@ -492,9 +493,9 @@ func (m *Mover) Carried(bytes uint64, now time.Time) {
 	}
 	m.bytes.recordTraffic(bytes, now)
 	if m.inSet {
-		// Restart the estimate of a vbucket's size, which is based on the traffic so far. A [Set] only
-		// moves small vbuckets, so counting its traffic would make the remaining vbuckets look smaller
-		// than they are.
+		// Restart the estimate of a vbucket's size, which is based on the traffic so far. A [Set]
+		// only moves small vbuckets, so counting its traffic would make the remaining vbuckets look
+		// smaller than they are.
 		m.bytes.afterSet = m.bytes.carried
 		m.bytes.done = 0
 		m.sizes = sizeSample{carried: m.bytes.carried}

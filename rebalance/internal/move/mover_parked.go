@@ -6,17 +6,17 @@ import "slices"
 // see "Parked moves" in the package documentation.
 
 const (
-	// mostParked is how many moves may be parked, that is, set aside while they wait for their disks.
-	// It limits how much work has to finish before a rebalance can pause, and how many half-done
-	// moves the janitor has to undo after a failure. It is also the default limit on the moves per
-	// node.
+	// mostParked is how many moves may be parked, that is, set aside while they wait for their
+	// disks. It limits how much work has to finish before a rebalance can pause, and how many
+	// half-done moves the janitor has to undo after a failure. It is also the default limit on the
+	// moves per node.
 	mostParked = 512
 	// mostUnpersistedBytes limits the backfilled data that is still only in memory, summed over all
 	// parked moves. Clients' writes queue behind that data on their way to the disk, so too much of
 	// it would delay them.
 	mostUnpersistedBytes = 16 << 20
-	// quotaShare lowers that limit in small buckets, to 1/quotaShare of the bucket's memory quota. An
-	// engine can't evict data before it is on disk, and refuses writes once its memory is full.
+	// quotaShare lowers that limit in small buckets, to 1/quotaShare of the bucket's memory quota.
+	// An engine can't evict data before it is on disk, and refuses writes once its memory is full.
 	quotaShare = 16
 	// mostParkedBytes limits the total size of the new copies of parked moves, whether on disk or
 	// not. Until a move ends and deletes the old copy, its vbucket takes up space twice.
@@ -112,8 +112,8 @@ func (m *Mover) Ready(vb uint16) []MoverEffect {
 	}
 	if !m.parked.all[vb] {
 		// This move was never parked, so it has counted against the limits on concurrent moves all
-		// along, and may continue at once. A parked move doesn't count against those limits, which is
-		// why it has to queue.
+		// along, and may continue at once. A parked move doesn't count against those limits, which
+		// is why it has to queue.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)

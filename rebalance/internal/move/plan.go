@@ -38,16 +38,16 @@ type Plan struct {
 	// leave durable writes in the memory of a single node.
 	PersistsActive bool
 
-	// These fields are set by [Plan.SetSize]. They hold the vbucket's size in documents and in bytes,
-	// and whether it is small enough to be moved in a [Set].
+	// These fields are set by [Plan.SetSize]. They hold the vbucket's size in documents and in
+	// bytes, and whether it is small enough to be moved in a [Set].
 	items, bytes uint64
 	small        bool
 	// urgent is true if the move has started after a call of [Mover.Hurry].
 	//
-	// The field earlier is only used in a handover, which moves the actives off a node that is about
-	// to stop. It is the state of the old active when the handover began. The move then only waits
-	// until the writes from before that time are on disk: see [Mover.ShareWait]. If the field is
-	// zero, the move waits for all writes.
+	// The field earlier is only used in a handover, which moves the actives off a node that is
+	// about to stop. It is the state of the old active when the handover began. The move then only
+	// waits until the writes from before that time are on disk: see [Mover.ShareWait]. If the field
+	// is zero, the move waits for all writes.
 	urgent  bool
 	earlier workercmd.Copy
 }

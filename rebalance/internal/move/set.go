@@ -77,13 +77,13 @@ type batch struct {
 
 // setNode is what a [Set] keeps for each node that its moves involve.
 type setNode struct {
-	// changes and reads queue the moves' requests to this node until they are sent. No change is sent
-	// before the node has answered one Query. That answer lists the node's streams, and provides the
-	// ID with which a later restart of the node is detected.
+	// changes and reads queue the moves' requests to this node until they are sent. No change is
+	// sent before the node has answered one Query. That answer lists the node's streams, and
+	// provides the ID with which a later restart of the node is detected.
 	changes, reads []call
-	// hasReading is set once the node has answered a Query. The field load then holds the ID that the
-	// engine was given when it loaded the bucket. If a later answer has another ID, the engine has
-	// restarted.
+	// hasReading is set once the node has answered a Query. The field load then holds the ID that
+	// the engine was given when it loaded the bucket. If a later answer has another ID, the engine
+	// has restarted.
 	hasReading bool
 	load       string
 	// retain lists the streams into the node that ApplyStates must keep open, as a map from vbucket
@@ -263,8 +263,8 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 // command queued for a node.
 func (s *Set) sendChanges(name string, n *setNode) {
 	// The token deliberately names no owner. ApplyStates lists all streams that are to stay open,
-	// even those of vbuckets that aren't moving. An owner would take control of all of them, and the
-	// node's replication manager would then no longer reopen them when they are lost.
+	// even those of vbuckets that aren't moving. An owner would take control of all of them, and
+	// the node's replication manager would then no longer reopen them when they are lost.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -274,9 +274,9 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		switch {
 		case isState && n.load != "" && !n.restoring:
 			// Combine this change into one ApplyStates. That requires n.load, the ID with which
-			// ApplyStates detects that the engine has restarted, because a change of state must fail
-			// after a restart. Without the ID, each SetState is sent separately, and detects a restart by
-			// itself.
+			// ApplyStates detects that the engine has restarted, because a change of state must
+			// fail after a restart. Without the ID, each SetState is sent separately, and detects a
+			// restart by itself.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -329,9 +329,9 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 			}
 		}
 		b.calls = slices.DeleteFunc(b.calls, func(c call) bool { return partial.ByVB[c.move.plan.VB] != nil })
-		// Now decide about the vbuckets that the error doesn't name. After OpenStreams, their streams
-		// are open, so they have succeeded. ApplyStates may have stopped before it set any state, so
-		// they fail too.
+		// Now decide about the vbuckets that the error doesn't name. After OpenStreams, their
+		// streams are open, so they have succeeded. ApplyStates may have stopped before it set any
+		// state, so they fail too.
 		if _, isOpen := b.command.(workercmd.OpenStreams); isOpen {
 			err = nil
 		}
@@ -350,8 +350,8 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	reading, ok := value.(workercmd.Copies)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		// A timeout doesn't fail the moves, because the query may just be queued behind a command that
-		// waits for a slow disk. If the node really hangs, the moves' watchdogs end them.
+		// A timeout doesn't fail the moves, because the query may just be queued behind a command
+		// that waits for a slow disk. If the node really hangs, the moves' watchdogs end them.
 		s.pollLater(b.node, b.calls)
 		return
 	case err != nil:

@@ -25,9 +25,9 @@ const (
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
-	// urgentSwitchTime is the target duration for a batch of swaps that have already waited for their
-	// disks. These swaps only have their takeover and the later steps left, so the target is shorter
-	// than urgentBatchTime.
+	// urgentSwitchTime is the target duration for a batch of swaps that have already waited for
+	// their disks. These swaps only have their takeover and the later steps left, so the target is
+	// shorter than urgentBatchTime.
 	//
 	// Even if it misses the target, such a batch never gets smaller than firstUrgentBatch. On
 	// overloaded nodes the round trips alone take this long, so a smaller batch would be no faster.
@@ -96,8 +96,8 @@ func (m *Mover) Hurry() {
 type urgentBatch struct {
 	target time.Duration
 	least  int
-	// limit is the number of swaps for the next batch. size is the number of swaps in the batch that
-	// is being timed, or 0 if none is.
+	// limit is the number of swaps for the next batch. size is the number of swaps in the batch
+	// that is being timed, or 0 if none is.
 	limit, size int
 	began       time.Time
 }

@@ -24,9 +24,9 @@ type waits struct {
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
 	// These two fields show whether a stalled step is merely queued behind other vbuckets: see
-	// queue.go. Both record the situation when the step first stalled. The map produced has the state
-	// of all copies on the old active's node, and is nil before a stall. The map queues has each
-	// consumer's backlog.
+	// queue.go. Both record the situation when the step first stalled. The map produced has the
+	// state of all copies on the old active's node, and is nil before a stall. The map queues has
+	// each consumer's backlog.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.

@@ -247,8 +247,8 @@ func (c *Creator) collections(ctx context.Context, bucket, node string) (string,
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
 	// Two of the engine's defaults are overridden here:
-	//   - By default, it refuses durable writes with three replicas. That limit can't be changed once
-	//     the bucket exists.
+	//   - By default, it refuses durable writes with three replicas. That limit can't be changed
+	//     once the bucket exists.
 	//   - From 7.6 on, it sends ten NOOPs a second over every replication, which would make up half
 	//     of the manager's load on an idle cluster.
 	//

@@ -47,9 +47,9 @@ type knownIdentity struct {
 	// Former lists the cluster UUIDs that the engines had before an adoption gave them a new one.
 	// FormerNodes lists the members at the time of that adoption.
 	//
-	// These fields are for a member that was down during the adoption, and so still has an old UUID.
-	// An old UUID is accepted on the nodes in FormerNodes. On any other node, it means that the old
-	// cluster is still in use.
+	// These fields are for a member that was down during the adoption, and so still has an old
+	// UUID. An old UUID is accepted on the nodes in FormerNodes. On any other node, it means that
+	// the old cluster is still in use.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -85,8 +85,8 @@ type Engines struct {
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
-	// Listed is true if a manager has used the engine as a cluster member. It is false if the engine
-	// has only been assigned an identity.
+	// Listed is true if a manager has used the engine as a cluster member. It is false if the
+	// engine has only been assigned an identity.
 	Listed bool
 	// standalone lists the buckets that the engine has served without a manager since it started.
 	standalone []string
@@ -431,10 +431,10 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// The engine belongs to another cluster. Accept it anyway if one of our members belongs to that
-		// same cluster, which means that we are taking that cluster over. This is how a manager
-		// recovers from the loss of its store: it adds all nodes of the old cluster, and then adopts
-		// their buckets. The nodes aren't changed before the adoption.
+		// The engine belongs to another cluster. Accept it anyway if one of our members belongs to
+		// that same cluster, which means that we are taking that cluster over. This is how a
+		// manager recovers from the loss of its store: it adds all nodes of the old cluster, and
+		// then adopts their buckets. The nodes aren't changed before the adoption.
 		if !seen.Taken.CouchbaseServer && slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID

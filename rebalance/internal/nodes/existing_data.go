@@ -36,10 +36,10 @@ func (c *Creator) ExistingData(ctx context.Context, nodes []string, config clust
 			}
 		}
 	}
-	// The bucket's number of vbuckets was inferred from the highest vbucket found. That is too low if
-	// the highest vbuckets were on nodes that are gone. Assume that this has happened, rather than
-	// refuse the data, if some lower vbuckets are missing too, and the highest one found is in the
-	// upper half of the requested range.
+	// The bucket's number of vbuckets was inferred from the highest vbucket found. That is too low
+	// if the highest vbuckets were on nodes that are gone. Assume that this has happened, rather
+	// than refuse the data, if some lower vbuckets are missing too, and the highest one found is in
+	// the upper half of the requested range.
 	isPartial := len(found) < size && config.VBuckets/2 < size && size < config.VBuckets
 	if len(used) == 0 || size == config.VBuckets || isPartial {
 		return used, nil

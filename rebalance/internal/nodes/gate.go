@@ -30,8 +30,8 @@ type Purpose struct {
 	twoNames bool
 	// store says how sure we must be that the store is up to date.
 	store storeRule
-	// left is the rule for a node that has missed a flush or deletion of the bucket, and so still has
-	// the old documents.
+	// left is the rule for a node that has missed a flush or deletion of the bucket, and so still
+	// has the old documents.
 	left leftRule
 	// stranger enables one more check: the node is refused if, while it was disconnected, it has
 	// served a different bucket with the same name. See [Staleness.RefuseStrangers].
@@ -41,19 +41,20 @@ type Purpose struct {
 var (
 	// Look reads a node's state.
 	Look = Purpose{engine: unlessForeign}
-	// Survey is the purpose of reading the state of a node that is up. Unlike Look, it refuses a node
-	// that is down.
+	// Survey is the purpose of reading the state of a node that is up. Unlike Look, it refuses a
+	// node that is down.
 	Survey = Purpose{engine: unlessForeign, up: true}
 	// Adopt is the purpose of reading a node's state during an adoption. It has no checks, because
 	// the node may still belong to another cluster.
 	Adopt = Purpose{}
 	// Publish is the purpose of sending maps and other client configurations to nodes. It has no
-	// checks, because the publisher has already checked each node by then: see [Guard.ForPublisher].
+	// checks, because the publisher has already checked each node by then: see
+	// [Guard.ForPublisher].
 	Publish = Purpose{}
 	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust is the purpose of changing a cache bucket's threshold for freeing memory. A cache frees
-	// memory by deleting documents, so this needs the same checks as Erase.
+	// Adjust is the purpose of changing a cache bucket's threshold for freeing memory. A cache
+	// frees memory by deleting documents, so this needs the same checks as Erase.
 	Adjust = Erase
 	// await is the purpose of waiting until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
@@ -71,8 +72,8 @@ var (
 	demoteBeside = Purpose{engine: unlessForeign, store: ifConfirmed}
 	// quiesce is the purpose of stopping the writes on a node that is about to be failed over.
 	quiesce = Purpose{engine: ifOurs}
-	// TakeOver is the purpose of bringing under the manager's control the buckets that a node has so
-	// far served on its own.
+	// TakeOver is the purpose of bringing under the manager's control the buckets that a node has
+	// so far served on its own.
 	TakeOver = Purpose{engine: ifOurs}
 	// Leave is the purpose of removing this cluster's identity from the engine of a former member.
 	Leave = Purpose{engine: unlessForeign}
@@ -114,8 +115,8 @@ type storeRule int
 
 const (
 	anyStore storeRule = iota
-	// unlessNewer refuses a bucket if there is a sign that the store is outdated, such as a newer map
-	// on a node.
+	// unlessNewer refuses a bucket if there is a sign that the store is outdated, such as a newer
+	// map on a node.
 	unlessNewer
 	// ifConfirmed refuses a bucket until a node has confirmed that the store is up to date.
 	ifConfirmed
@@ -152,8 +153,8 @@ type nodeFacts struct {
 // the check has found a reason not to use the node, err is that reason. Otherwise err is nil.
 type fact struct {
 	err error
-	// asked is true if the result is final, because the node has already been queried or needn't be.
-	// If it is false, the node has to be queried first.
+	// asked is true if the result is final, because the node has already been queried or needn't
+	// be. If it is false, the node has to be queried first.
 	asked bool
 }
 

@@ -27,8 +27,8 @@ func purposeOfChange(command any) Purpose {
 		if !c.HasManifest {
 			return whileHeld
 		}
-	// DeleteEmpty is harmless. It only removes a bucket that was loaded to look for copies, and only
-	// if the node has none.
+	// DeleteEmpty is harmless. It only removes a bucket that was loaded to look for copies, and
+	// only if the node has none.
 	case enginecmd.DeleteEmpty:
 		return whileHeld
 

@@ -58,7 +58,8 @@ type Verdict int
 const (
 	// Fine means that the node gives no reason to end the rebalance.
 	Fine Verdict = iota
-	// MayReturn means that the node is down, but may just be restarting, so it is worth waiting for.
+	// MayReturn means that the node is down, but may just be restarting, so it is worth waiting
+	// for.
 	MayReturn
 	// Hopeless means that the node is down, and the rebalance should fail without waiting for it.
 	Hopeless

@@ -58,10 +58,10 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// The disk was full before the engine restarted, and no agent has measured it since. Keep
-			// reporting it as full while the node is failed over, but no longer. Without an agent's
-			// measurement, the only proof of free space is a bucket that writes to the disk again, and
-			// the node gets no buckets until it has been added back.
+			// The disk was full before the engine restarted, and no agent has measured it since.
+			// Keep reporting it as full while the node is failed over, but no longer. Without an
+			// agent's measurement, the only proof of free space is a bucket that writes to the disk
+			// again, and the node gets no buckets until it has been added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured the disk since; "+

@@ -231,8 +231,8 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	docs, err := r.buckets.List(ctx)
 	for _, doc := range docs {
 		// Don't demote the engine if the node still uses it, which is the case if its former and
-		// current addresses lead to the same engine. Pass identifies the engine at the current address,
-		// so that NamesOf can then detect this.
+		// current addresses lead to the same engine. Pass identifies the engine at the current
+		// address, so that NamesOf can then detect this.
 		if err := r.guard.Pass(ctx, demote, doc.Name, member.Name); err != nil {
 			return err
 		}

@@ -57,9 +57,9 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	fullPolicy := cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "":
-		// A truly ephemeral bucket also reports what it does when its memory is full. That policy is
-		// required here because the kind alone is misleading: an embedded node without a disk reports
-		// every bucket as ephemeral, but without a policy.
+		// A truly ephemeral bucket also reports what it does when its memory is full. That policy
+		// is required here because the kind alone is misleading: an embedded node without a disk
+		// reports every bucket as ephemeral, but without a policy.
 		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
 	case kind == cluster.Persistent && backend == couchstore:
 		running.storage = storage{kind: kind}

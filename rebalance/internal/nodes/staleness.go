@@ -52,9 +52,9 @@ type Staleness struct {
 	mu    sync.Mutex
 	known map[string]*bucketStaleness
 
-	// The field ours caches the results of [Staleness.RefuseStrangers], as a set of [bucketOn] keys.
-	// A key is present if the node hasn't served a different bucket with the same name. It is removed
-	// when the connection to the node is lost.
+	// The field ours caches the results of [Staleness.RefuseStrangers], as a set of [bucketOn]
+	// keys. A key is present if the node hasn't served a different bucket with the same name. It is
+	// removed when the connection to the node is lost.
 	ours sync.Map
 	// The field opened is a set of [bucketOn] keys. A key means that the bucket was created on the
 	// node only to inspect its copies, and that the inspection was interrupted.
@@ -69,8 +69,9 @@ type bucketStaleness struct {
 	// answered is the set of nodes that have reported their map, and have nothing newer than the
 	// store.
 	//
-	// compared is true once the store is known to be up to date. That needs positive evidence: either
-	// one of those nodes actually has a map, or the nodes' vbucket copies match the stored map.
+	// compared is true once the store is known to be up to date. That needs positive evidence:
+	// either one of those nodes actually has a map, or the nodes' vbucket copies match the stored
+	// map.
 	answered map[string]bool
 	compared bool
 	hold     error

@@ -19,11 +19,11 @@ import (
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version
-	// restored is true if the store was restored from a backup, and the map hasn't been confirmed as
-	// up to date since. The field version is then the map's version in the backup.
+	// restored is true if the store was restored from a backup, and the map hasn't been confirmed
+	// as up to date since. The field version is then the map's version in the backup.
 	restored bool
-	// generation identifies this incarnation of the store, and is part of each map that is published
-	// from it. No other manager uses the same generation.
+	// generation identifies this incarnation of the store, and is part of each map that is
+	// published from it. No other manager uses the same generation.
 	generation uint64
 	// revision is the current revision of the bucket's document.
 	revision uint64

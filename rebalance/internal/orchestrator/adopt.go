@@ -87,8 +87,8 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
-	// Send the bucket's collections to its servers. A failure doesn't fail the adoption, because the
-	// manager retries this in the background.
+	// Send the bucket's collections to its servers. A failure doesn't fail the adoption, because
+	// the manager retries this in the background.
 	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil {
 		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
 	}
@@ -196,9 +196,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		switch {
 		case known.Active() == node && len(lists.Exclude(known, members...)) == 0:
 			doc.Map[vb] = known.Aligned(doc.Replicas + 1)
-		// The chain stored with an active copy should begin with this node's name. If it doesn't, it
-		// was written by a manager that used other node names, and is useless. Rebuild the chain from
-		// the nodes that have replicas instead.
+		// The chain stored with an active copy should begin with this node's name. If it doesn't,
+		// it was written by a manager that used other node names, and is useless. Rebuild the chain
+		// from the nodes that have replicas instead.
 		case len(known) > 0 && known.Active() != node:
 			replicas := replicasOf(uint16(vb), settings.NamesOf(a.Members.Active()), answers)
 			doc.Map[vb] = append(vbmap.Chain{node}, replicas...).Aligned(doc.Replicas + 1)

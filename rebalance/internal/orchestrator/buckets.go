@@ -126,8 +126,8 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
 			return err
 		}
-		// If UndoCreate has failed on a node, that node still has the bucket with the wrong settings.
-		// Detect that by reading and comparing the settings of all nodes once more.
+		// If UndoCreate has failed on a node, that node still has the bucket with the wrong
+		// settings. Detect that by reading and comparing the settings of all nodes once more.
 		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil {
 			return err
 		}

@@ -89,8 +89,8 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 		// The node couldn't be removed. That fails the rebalance, except in two cases:
 		//
 		//   - The rebalance only covered some buckets, and the other buckets still use the node.
-		//   - The rebalance is one step of a reconciliation. The next step tries the removal again, and
-		//     reports the result.
+		//   - The rebalance is one step of a reconciliation. The next step tries the removal again,
+		//     and reports the result.
 		isExpected := len(order.Buckets) > 0 && errors.As(err, new(*cluster.NodeInUseError))
 		if failure == nil && !isExpected && order.Kind != rebalancer.Reconciliation {
 			failure = fmt.Errorf("node %s was not removed: %w", name, err)

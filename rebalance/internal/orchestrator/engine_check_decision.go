@@ -19,8 +19,8 @@ type addressFacts struct {
 	// oldAnswers is true if the node's engine still answers at its old address, or through its old
 	// agent.
 	oldAnswers bool
-	// exchanged is true if the edit passes an address from one node to another, and this node is one
-	// of the two.
+	// exchanged is true if the edit passes an address from one node to another, and this node is
+	// one of the two.
 	exchanged bool
 	// usedAsMember means that the engine that was found has served as a member since it started.
 	usedAsMember bool
@@ -29,8 +29,8 @@ type addressFacts struct {
 	// change.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
-	// mismatch and unreachable come from [Control.checkPorts]. They describe a port of the node that
-	// leads to a different engine, and the ports that don't respond.
+	// mismatch and unreachable come from [Control.checkPorts]. They describe a port of the node
+	// that leads to a different engine, and the ports that don't respond.
 	mismatch    string
 	unreachable map[string]error
 	// probed means that the manager has asked the node's new agent to check the node's old address.

@@ -75,12 +75,12 @@ type addressChange struct {
 	// at the new addresses. gaveID means that the engine at the new address had no ID, and was
 	// given one.
 	sameEngine, sameAgent, gaveID bool
-	// These flags are only set by [Control.FollowNodes], which changes the addresses of all nodes at
-	// once:
+	// These flags are only set by [Control.FollowNodes], which changes the addresses of all nodes
+	// at once:
 	//   - isFollowed: the change comes from that method.
 	//   - isVacated: another node gets this node's old address in the same call.
-	//   - isDisplaced: this node only moves to free its address for another node. Its new address is
-	//     a placeholder that leads nowhere.
+	//   - isDisplaced: this node only moves to free its address for another node. Its new address
+	//     is a placeholder that leads nowhere.
 	isFollowed, isVacated, isDisplaced bool
 }
 

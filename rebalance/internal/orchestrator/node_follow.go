@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// This method only probes the address. A real change of this node's address may be running at
-		// the same time under the same temporary name, so add a suffix to keep the two apart.
+		// This method only probes the address. A real change of this node's address may be running
+		// at the same time under the same temporary name, so add a suffix to keep the two apart.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {

@@ -158,8 +158,8 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		return err
 	}
 	c.log.Info("node_added_back", "node", name)
-	// A failover can be refused for some vbuckets, in which case the node is still a server of their
-	// buckets. Start those buckets' workers on the node again.
+	// A failover can be refused for some vbuckets, in which case the node is still a server of
+	// their buckets. Start those buckets' workers on the node again.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
 			err = errors.Join(err, c.Workers.Start(ctx, doc.Name, []string{name}))
@@ -293,9 +293,9 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 		return nil, errBucketBeingCreated
 	}
 	nodes = lists.Union(nodes)
-	// Force skips the check that the replicas to be promoted are on nodes with enough memory and disk
-	// space. That check is redundant here, because a graceful failover begins with a rebalance, which
-	// makes the same check.
+	// Force skips the check that the replicas to be promoted are on nodes with enough memory and
+	// disk space. That check is redundant here, because a graceful failover begins with a
+	// rebalance, which makes the same check.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}

@@ -70,9 +70,9 @@ type (
 	// the pending retry.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
-	// idleCall checks that no operation is running, and otherwise fails with an error that names the
-	// operation. If orYielding is set, it ignores an automatic rebalance that would stop by itself to
-	// make way for the caller.
+	// idleCall checks that no operation is running, and otherwise fails with an error that names
+	// the operation. If orYielding is set, it ignores an automatic rebalance that would stop by
+	// itself to make way for the caller.
 	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
 	// commandRecorded reports the result of storing a command to a rebalance for the next manager.

@@ -19,8 +19,8 @@ type orchestratorMachine struct {
 	run string
 
 	janitorRunning bool
-	// thisRunFor lists the callers that are waiting for the janitor's current run to end. nextRunFor
-	// lists those that are waiting for its next run.
+	// thisRunFor lists the callers that are waiting for the janitor's current run to end.
+	// nextRunFor lists those that are waiting for its next run.
 	thisRunFor, nextRunFor []int
 	// rerun is the reason for the janitor run that is queued, or "" if none is queued. rerunOf
 	// lists the buckets that the queued run has to cover; nil means all.
@@ -40,8 +40,8 @@ type orchestratorMachine struct {
 	// They finish the repair of a node whose address has changed during the window.
 	followUps int
 
-	// operation is the current failover or change of members. It has to wait for the janitor to stop,
-	// and begun is set once it has actually started.
+	// operation is the current failover or change of members. It has to wait for the janitor to
+	// stop, and begun is set once it has actually started.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
@@ -212,8 +212,9 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			// The janitor can't run during an operation, so automatic requests are normally dropped. But
-			// these three are queued, because no later run is guaranteed to do their work.
+			// The janitor can't run during an operation, so automatic requests are normally
+			// dropped. But these three are queued, because no later run is guaranteed to do their
+			// work.
 			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}

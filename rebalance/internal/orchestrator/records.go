@@ -378,8 +378,8 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 		}
 		recorded, record = false, runningRecord{}
 	}
-	// The orchestrator may have crashed after it accepted a rebalance, but before that rebalance was
-	// recorded in the store. The snapshot, which survives the crash, still knows of it.
+	// The orchestrator may have crashed after it accepted a rebalance, but before that rebalance
+	// was recorded in the store. The snapshot, which survives the crash, still knows of it.
 	if current := r.Snapshot.currentRun(); !recorded && current != nil && ended(current.id) < 0 {
 		record = runningRecord{Report: cluster.Report{ID: current.id, Started: current.started}, Kind: current.kind}
 		recorded = true
@@ -461,8 +461,8 @@ type unfinishedRebalance struct {
 	// First is set if this rebalance continues or retries an earlier one. It is the ID of the first
 	// rebalance in that series.
 	First string `json:"first,omitempty"`
-	// Fruitless counts how many managers in a row have died without completing a single move of this
-	// rebalance.
+	// Fruitless counts how many managers in a row have died without completing a single move of
+	// this rebalance.
 	Fruitless int `json:"fruitless,omitempty"`
 	// Stopping means that the rebalance was told to stop.
 	Stopping bool `json:"stopping,omitempty"`

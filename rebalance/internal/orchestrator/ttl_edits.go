@@ -37,8 +37,9 @@ type ttlEdit struct {
 	limits  maxttl.Limits
 	history maxttl.History
 	// share sends the bucket's collections manifest to the given nodes, which requires the lock on
-	// the bucket's collections. If the edit holds that lock, share uses it, so that the edit doesn't
-	// deadlock. Otherwise share is [publish.Publisher.ShareManifest], which takes the lock itself.
+	// the bucket's collections. If the edit holds that lock, share uses it, so that the edit
+	// doesn't deadlock. Otherwise share is [publish.Publisher.ShareManifest], which takes the lock
+	// itself.
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 

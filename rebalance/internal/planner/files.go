@@ -149,9 +149,9 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	case active.FileBytes > move.MaxFileBytes:
 		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
 	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items:
-		// A copy that is built from a file starts with nothing in memory. This one will serve clients,
-		// so the documents that are resident now would have to be read back from disk. With so many of
-		// them, it is cheaper to build the copy over DCP.
+		// A copy that is built from a file starts with nothing in memory. This one will serve
+		// clients, so the documents that are resident now would have to be read back from disk.
+		// With so many of them, it is cheaper to build the copy over DCP.
 		return "the copy will be active, and more than a quarter of the documents are in memory"
 	}
 	return ""

@@ -32,8 +32,8 @@ type moveProgress struct {
 type copyProgress struct {
 	node  string
 	items itemCount
-	// least is the smallest backlog, in documents, that the DCP producer has reported for this copy.
-	// It is only valid if heard is true, which it is from the producer's first report on.
+	// least is the smallest backlog, in documents, that the DCP producer has reported for this
+	// copy. It is only valid if heard is true, which it is from the producer's first report on.
 	least uint64
 	heard bool
 	// by, fileBytes and noFiles are as in [cluster.CopyReport].

@@ -72,8 +72,8 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// Leave the time since the last progress out of the average time per move. That idle time belongs
-	// to a step that hasn't ended yet, so it is only a lower bound on the step's duration.
+	// Leave the time since the last progress out of the average time per move. That idle time
+	// belongs to a step that hasn't ended yet, so it is only a lower bound on the step's duration.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

@@ -33,8 +33,8 @@ type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
 	// announceSoon asks the announcer to update one bucket's collections and capabilities now,
-	// instead of at the next periodic check. The announcer keeps trying until the [Guard] allows the
-	// bucket to be used, and the given node has the current collections manifest. After
+	// instead of at the next periodic check. The announcer keeps trying until the [Guard] allows
+	// the bucket to be used, and the given node has the current collections manifest. After
 	// AnnounceInterval it gives up, and leaves the bucket to the periodic check.
 	announceSoon struct {
 		bucket, node string

@@ -123,8 +123,8 @@ type nodeListJSON struct {
 	// Partial means that the listed nodes may not serve all buckets at the moment. So if a node
 	// refuses a bucket, that doesn't prove that the user lacks access to it.
 	Partial bool `json:"partial,omitempty"`
-	// Standalone lists the buckets that the node began to serve by itself, without a manager, when it
-	// started.
+	// Standalone lists the buckets that the node began to serve by itself, without a manager, when
+	// it started.
 	Standalone []string `json:"alone,omitempty"`
 }
 

@@ -132,8 +132,9 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		// The list is unchanged, so don't send it. The exception is an empty engine UUID: the caller
-		// may have just cleared the identity in l, and only sending the list clears it on the engine.
+		// The list is unchanged, so don't send it. The exception is an empty engine UUID: the
+		// caller may have just cleared the identity in l, and only sending the list clears it on
+		// the engine.
 		case l.Engine != "":
 			return nil
 		}

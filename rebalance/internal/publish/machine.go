@@ -42,9 +42,9 @@ type publication struct {
 	// newest is the result of the last successful read from the store.
 	newest     config
 	deliveries map[string]*delivery
-	// These are the callers that are waiting for the map to be read from the store. Those in thisRead
-	// are served by the read in progress. Those in nextRead arrived after it had begun, so it may
-	// miss their change, and they need another read.
+	// These are the callers that are waiting for the map to be read from the store. Those in
+	// thisRead are served by the read in progress. Those in nextRead arrived after it had begun, so
+	// it may miss their change, and they need another read.
 	nextRead, thisRead []*pendingAnswer
 	waiters            []*waiter
 }
@@ -61,12 +61,12 @@ type delivery struct {
 	// would overwrite a newer configuration. The request may even be from an earlier publisher.
 	//
 	// The flag repeat makes the machine send the latest configuration again, although the node has
-	// received it before. It is set if a late request may have overwritten that configuration, or if
-	// the node has lost it.
+	// received it before. It is set if a late request may have overwritten that configuration, or
+	// if the node has lost it.
 	mayArriveLate, repeat bool
 	// These are the IDs of the pending timers, or 0. retryTimer ends the pause after a failed
-	// attempt. repeatTimer resends the configuration in case a cancelled request has overwritten it.
-	// A timer with any other ID is stale.
+	// attempt. repeatTimer resends the configuration in case a cancelled request has overwritten
+	// it. A timer with any other ID is stale.
 	retryTimer, repeatTimer int
 	// leaving means that the node is no longer a server of the bucket. The delivery ends once the
 	// node has received the configuration in the field latest.
@@ -272,9 +272,9 @@ const (
 	// this long for every byte that was encoded or sent to a node. That is about ten times the CPU
 	// time that a byte takes, so publishing uses at most a tenth of a core.
 	delayPerByte = 20 * time.Nanosecond
-	// minBatchDelay is the shortest pause between two maps of a bucket. For a small map, delayPerByte
-	// alone would give too short a pause, because the fixed cost of a request to an agent outweighs
-	// the cost of the bytes.
+	// minBatchDelay is the shortest pause between two maps of a bucket. For a small map,
+	// delayPerByte alone would give too short a pause, because the fixed cost of a request to an
+	// agent outweighs the cost of the bytes.
 	minBatchDelay = 10 * time.Millisecond
 	// maxBatchDelay limits how long clients of a very large bucket may have an outdated map.
 	maxBatchDelay = time.Second

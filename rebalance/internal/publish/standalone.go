@@ -18,9 +18,9 @@ type StandaloneNode struct {
 	// Port is for data, Management for HTTP. TLS means that both use TLS.
 	Port, Management int
 	TLS              bool
-	// Revision is the revision to put in the node's configurations. It must increase with every start
-	// of the node. However high it gets, clients still prefer a manager's configuration, because the
-	// node's own ones have epoch 0.
+	// Revision is the revision to put in the node's configurations. It must increase with every
+	// start of the node. However high it gets, clients still prefer a manager's configuration,
+	// because the node's own ones have epoch 0.
 	Features []mcbp.Feature
 	// Revision is the revision of the node's configurations. It must be higher each time the node
 	// starts. The configurations have the epoch 0, so whatever the revision, clients treat any

@@ -26,9 +26,10 @@ type abortMachine struct {
 	stopping bool
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
 	blaming bool
-	// If a node restarts while a bucket is being prepared for its moves, the preparation is repeated.
-	// The field restarted names such a node, and is cleared when the next preparation begins.
-	// restarts counts how many preparations of this bucket in a row were disturbed that way.
+	// If a node restarts while a bucket is being prepared for its moves, the preparation is
+	// repeated. The field restarted names such a node, and is cleared when the next preparation
+	// begins. restarts counts how many preparations of this bucket in a row were disturbed that
+	// way.
 	restarted string
 	restarts  int
 	// refused is the error that the rebalance ends with if it has skipped buckets. It names the

@@ -30,9 +30,9 @@ type bucketWork struct {
 	order Order
 	// name is the bucket's name. The field run is the ID of the rebalance.
 	name, run string
-	// stage is the number of the current stage of a [KeepCopy], starting at 0. Such a rebalance goes
-	// through the same bucket once for each stage. For other kinds, it is just the bucket's position
-	// in the report, and doesn't matter.
+	// stage is the number of the current stage of a [KeepCopy], starting at 0. Such a rebalance
+	// goes through the same bucket once for each stage. For other kinds, it is just the bucket's
+	// position in the report, and doesn't matter.
 	stage int
 	// repairAll makes the janitor check all buckets first, because a restarted node admits no
 	// clients until the janitor has checked it.
@@ -48,9 +48,9 @@ type bucketWork struct {
 	keepsActives bool
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
-	// early caches a target map that [bucketWork.narrowReservation] has computed before the janitor's
-	// repair, along with the bucket's map at that time. If the repair leaves the bucket's map
-	// unchanged, the target needn't be computed again.
+	// early caches a target map that [bucketWork.narrowReservation] has computed before the
+	// janitor's repair, along with the bucket's map at that time. If the repair leaves the bucket's
+	// map unchanged, the target needn't be computed again.
 	early struct{ from, target vbmap.Map }
 	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -242,9 +242,9 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// No operator has allowed any copies to be discarded, so use the nodes that the reconciliation
-		// has picked by itself. Because nobody has agreed to lose data, MustSave forbids deleting a
-		// copy unless its diverged changes have been saved.
+		// No operator has allowed any copies to be discarded, so use the nodes that the
+		// reconciliation has picked by itself. Because nobody has agreed to lose data, MustSave
+		// forbids deleting a copy unless its diverged changes have been saved.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)

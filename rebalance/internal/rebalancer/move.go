@@ -91,9 +91,9 @@ type (
 		vb    uint16
 		event any
 	}
-	// copiesWanted is sent by a move that seems to have stalled. It asks the mover to query the given
-	// nodes for the state of their copies. Each node's reply goes to all moves of the bucket, in a
-	// copiesRead message.
+	// copiesWanted is sent by a move that seems to have stalled. It asks the mover to query the
+	// given nodes for the state of their copies. Each node's reply goes to all moves of the bucket,
+	// in a copiesRead message.
 	copiesWanted struct{ nodes []string }
 	copiesRead   struct {
 		bucket, node string
@@ -216,9 +216,10 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// The old active's purge seqno must be in the store before the new chain is written to the map.
-		// Clients are blocked until then, so get a head start by storing it during the takeover. The
-		// value is already valid: the new copies are complete, and a takeover never rolls one back.
+		// The old active's purge seqno must be in the store before the new chain is written to the
+		// map. Clients are blocked until then, so get a head start by storing it during the
+		// takeover. The value is already valid: the new copies are complete, and a takeover never
+		// rolls one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}

@@ -50,8 +50,9 @@ type Mover struct {
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
-	// The replications count the bytes of the vbuckets that are being moved. The field counting lists
-	// those vbuckets by node. carriedBefore is the total byte count from before this bucket's moves.
+	// The replications count the bytes of the vbuckets that are being moved. The field counting
+	// lists those vbuckets by node. carriedBefore is the total byte count from before this bucket's
+	// moves.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
@@ -276,8 +277,9 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
 			m.set = m.moves[e.Plans[0].VB]
 		case move.Proceed:
-			// proceed only returns effects if the move has become unsafe, and these end all moves. Put
-			// them at the front of the queue, so that no other move switches to its new chain first.
+			// proceed only returns effects if the move has become unsafe, and these end all moves.
+			// Put them at the front of the queue, so that no other move switches to its new chain
+			// first.
 			effects = append(m.proceed(c, e.VB), effects...)
 		case move.StopMove:
 			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})

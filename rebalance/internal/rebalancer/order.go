@@ -17,8 +17,8 @@ const (
 	Rebalance        Kind = "rebalance"
 	GracefulFailover Kind = "graceful_failover"
 	RequestedRebuild Kind = "requested_rebuild"
-	// KeepCopy repairs vbuckets whose copies are in doubt. An operator chooses the copy to keep, and
-	// the other copies are rebuilt from it.
+	// KeepCopy repairs vbuckets whose copies are in doubt. An operator chooses the copy to keep,
+	// and the other copies are rebuilt from it.
 	KeepCopy Kind = "keep_copy"
 	// Reconciliation is the rebalance that rebalance.Cluster.Reconcile starts, to move the data to
 	// the nodes that its caller has asked for.
@@ -117,8 +117,8 @@ type Order struct {
 	// Returning and Leaving are only set for the kind [Return], which gives vbuckets back to nodes
 	// that were added back automatically. Both map a bucket's name to a list of nodes.
 	//
-	// Returning lists the nodes that get their vbuckets back. Only they join the bucket. Any diverged
-	// copies on them are saved and then deleted.
+	// Returning lists the nodes that get their vbuckets back. Only they join the bucket. Any
+	// diverged copies on them are saved and then deleted.
 	//
 	// Leaving lists the nodes that an operator had already begun to move data off. Their remaining
 	// copies are moved away.

@@ -44,8 +44,8 @@ type Parts struct {
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
 	Throttle          *atomic.Pointer[cluster.Throttle]
 	Settings          *atomic.Pointer[settings.Live]
-	// ReadCopy reads every document in a node's copy of a vbucket, to check that none is unreadable.
-	// It adds the result to the bucket's records of damaged or differing copies.
+	// ReadCopy reads every document in a node's copy of a vbucket, to check that none is
+	// unreadable. It adds the result to the bucket's records of damaged or differing copies.
 	ReadCopy func(ctx context.Context, bucket, node string, vb uint16) error
 }
 

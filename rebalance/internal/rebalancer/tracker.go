@@ -53,8 +53,8 @@ type Tracker struct {
 	carriedBefore, fileBytes uint64
 	// inMoves means that vbuckets are being moved.
 	inMoves bool
-	// These fields limit how often the progress is published. The field shown is the time of the last
-	// update, and due is true while a timer for the next one is running.
+	// These fields limit how often the progress is published. The field shown is the time of the
+	// last update, and due is true while a timer for the next one is running.
 	shown time.Time
 	due   bool
 	// asked is when the nodes were last asked for seqnos; asking means that they have

@@ -167,8 +167,8 @@ type workerProxy struct {
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
-	// steady means that the last two queries for the bucket's copies got the same answer, and that no
-	// query is in flight. That shows that the bucket is idle, and that its engine responds.
+	// steady means that the last two queries for the bucket's copies got the same answer, and that
+	// no query is in flight. That shows that the bucket is idle, and that its engine responds.
 	//
 	// Only in that state may a query be sent over the [exchange], the shared stream of batched
 	// requests. Queries can't be cancelled there, so they would pile up if the engine were frozen.

@@ -29,8 +29,9 @@ type eventStream struct {
 	instance string
 	last     uint64
 	waiting  []heldAnswer
-	// The map up lists the replications that are connected, according to the events so far. The value
-	// is the Incarnation from the replication's latest event, which is needed to report its crash.
+	// The map up lists the replications that are connected, according to the events so far. The
+	// value is the Incarnation from the replication's latest event, which is needed to report its
+	// crash.
 	up map[dcp.Replication]uint64
 }
 

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// linger is how long a request to the agent is held back, so that it can share a write with other
-	// requests. Waking up the agent and its engine costs more than executing a request, so batching
-	// pays off. When several moves get their replies together, this delay is enough for all their
-	// next requests to end up in one batch.
+	// linger is how long a request to the agent is held back, so that it can share a write with
+	// other requests. Waking up the agent and its engine costs more than executing a request, so
+	// batching pays off. When several moves get their replies together, this delay is enough for
+	// all their next requests to end up in one batch.
 	linger = time.Millisecond
 	// maxQueued is the maximum number of orders in one write. Further callers wait.
 	maxQueued = 256

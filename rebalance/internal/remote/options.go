@@ -49,8 +49,8 @@ type Options struct {
 	Until func() time.Time
 	// Directory returns the addresses of all nodes' engines.
 	Directory func() wire.Directory
-	// Serves reports whether a node is a server of a bucket. If an agent still runs the replications
-	// of a bucket that its node no longer serves, it is told to stop them.
+	// Serves reports whether a node is a server of a bucket. If an agent still runs the
+	// replications of a bucket that its node no longer serves, it is told to stop them.
 	Serves func(ctx context.Context, bucket, node string) (bool, error)
 	// Start has the number of connections and the limits for every bucket's replications.
 	Start wire.Start
@@ -61,8 +61,9 @@ type Options struct {
 	// calls, events and peers, and returns nil for nil.
 	Public func(node string, err error) error
 
-	// Events receives the replication events of all agents, and SupervisorEvents the events of their
-	// supervisors. StateSet, below, is called when an agent has set the state of a vbucket copy.
+	// Events receives the replication events of all agents, and SupervisorEvents the events of
+	// their supervisors. StateSet, below, is called when an agent has set the state of a vbucket
+	// copy.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
 	// Announce receives each event before Events does, together with the agent process that sent

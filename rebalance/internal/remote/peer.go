@@ -33,8 +33,8 @@ const (
 	// lists the states of 65,536 vbuckets.
 	maxAnswer = 64 << 20
 	// maxShortValue is the largest reply that the agent may send over the [exchange], the shared
-	// stream on which heartbeats and events may have to wait behind it. It is enough for the state of
-	// 1,024 vbucket copies.
+	// stream on which heartbeats and events may have to wait behind it. It is enough for the state
+	// of 1,024 vbucket copies.
 	maxShortValue = 64 << 10
 )
 
@@ -55,8 +55,8 @@ type peer struct {
 	// left means that the agent was told to leave the cluster. It may belong to another cluster by
 	// now, so the manager opens no new session with it.
 	left atomic.Bool
-	// closed means that the [connection] process has ended. From then on [peer.dial] fails. Otherwise
-	// a late request could open a network connection that nobody would ever close.
+	// closed means that the [connection] process has ended. From then on [peer.dial] fails.
+	// Otherwise a late request could open a network connection that nobody would ever close.
 	closed atomic.Bool
 	// running is a semaphore that lets only one goroutine execute [peer.run] at a time. If the
 	// [connection] process is killed and restarted, its old goroutine lives on for a moment, and
@@ -74,8 +74,8 @@ type peer struct {
 	// p.expires is the time by which the agent will certainly have ended the session, unless it is
 	// renewed.
 	//
-	// p.released is the time before which no session may be opened or renewed. [Agents.Release] sets
-	// it, to make the current session expire.
+	// p.released is the time before which no session may be opened or renewed. [Agents.Release]
+	// sets it, to make the current session expire.
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
@@ -153,8 +153,8 @@ type request struct {
 	args         any
 	// startWithin is how long the request may wait at the agent before it starts; 0 means no limit.
 	startWithin time.Duration
-	// awaitTimeout limits how long the request waits for an unreachable agent to come back. The wait
-	// never exceeds retryTimeout, which is also the default.
+	// awaitTimeout limits how long the request waits for an unreachable agent to come back. The
+	// wait never exceeds retryTimeout, which is also the default.
 	awaitTimeout time.Duration
 	// instance is the agent process that the request is for. If empty, it is set to the first
 	// process that the request reaches.
@@ -165,12 +165,12 @@ type request struct {
 	// refused, no agent is running, and there is nothing to stop. The request then fails at once,
 	// instead of waiting for the agent.
 	onlyStops bool
-	// short means that both the request and its reply are small. Such a request may be sent over the
-	// shared [exchange], where it won't hold up the requests behind it.
+	// short means that both the request and its reply are small. Such a request may be sent over
+	// the shared [exchange], where it won't hold up the requests behind it.
 	short bool
 	// The field known caches the last reply to this kind of request. Its digest is sent along, so
-	// that the agent can omit the value if it hasn't changed. [peer.do] updates the cache. The field
-	// is nil if replies aren't cached.
+	// that the agent can omit the value if it hasn't changed. [peer.do] updates the cache. The
+	// field is nil if replies aren't cached.
 	known *knownAnswer
 	// steady means that the reply will probably equal the cached one in r.known. The agent omits an
 	// unchanged value, so the reply is likely to be small, and the request may be sent over the
@@ -181,8 +181,8 @@ type request struct {
 	// trip.
 	next *wire.Next
 	// id is the request's ID, which [peer.do] normally assigns. But if the command has already been
-	// sent ahead, along with an earlier request, the caller sets id to the ID that was used then. It
-	// also sets earlyAnswer if the command's reply has already arrived.
+	// sent ahead, along with an earlier request, the caller sets id to the ID that was used then.
+	// It also sets earlyAnswer if the command's reply has already arrived.
 	id          string
 	earlyAnswer *wire.Answer
 }

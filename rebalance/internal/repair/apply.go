@@ -29,22 +29,22 @@ import (
 type phases struct {
 	*poll
 	decisions []Decision
-	// retained lists the streams that [phases.closeStreams] leaves open. It maps each consuming node
-	// and vbucket to the stream's producer. A [workercmd.ApplyStates] command closes every stream
-	// that it doesn't list, so each later command has to repeat this list.
+	// retained lists the streams that [phases.closeStreams] leaves open. It maps each consuming
+	// node and vbucket to the stream's producer. A [workercmd.ApplyStates] command closes every
+	// stream that it doesn't list, so each later command has to repeat this list.
 	retained map[string]map[uint16]string
 	// broken has the nodes on which a phase has failed. It is unknown which parts of the failed
 	// command have taken effect there.
 	broken engineconn.Failed
 	// opened are the restarted nodes on which [phases.admit] has admitted clients.
 	opened []string
-	// refused lists the restarted nodes on which [phases.admit] has failed to enable client traffic.
-	// Their engines couldn't write to disk during warm-up, and won't serve clients until they load
-	// the bucket again: see refused.go.
+	// refused lists the restarted nodes on which [phases.admit] has failed to enable client
+	// traffic. Their engines couldn't write to disk during warm-up, and won't serve clients until
+	// they load the bucket again: see refused.go.
 	refused []string
-	// defers makes [phases.setStates] postpone a promotion if the new active would need a replica on
-	// a restarted node for its majority. That node may turn out to be unable to serve, which changes
-	// the topology to use: see deferred.go. The caller must finish these promotions with
+	// defers makes [phases.setStates] postpone a promotion if the new active would need a replica
+	// on a restarted node for its majority. That node may turn out to be unable to serve, which
+	// changes the topology to use: see deferred.go. The caller must finish these promotions with
 	// [phases.promoteDeferred].
 	defers bool
 	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that
@@ -55,8 +55,8 @@ type phases struct {
 	// which saves a round trip.
 	closeOnlyIfNeeded bool
 	// awaitsPromotions gives priority to promotions when several buckets are failed over at once.
-	// This bucket's existing actives then only get their new topologies after their node has promoted
-	// its replicas in the other buckets: see apply_order.go.
+	// This bucket's existing actives then only get their new topologies after their node has
+	// promoted its replicas in the other buckets: see apply_order.go.
 	awaitsPromotions bool
 }
 
@@ -249,8 +249,8 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 		}
 		for _, vb := range into.refused {
 			if p.result.Held[vb] != nil {
-				// This vbucket was left unchanged, and its copies haven't been compared. A rollback might
-				// lose data, so don't allow one in the next round either.
+				// This vbucket was left unchanged, and its copies haven't been compared. A rollback
+				// might lose data, so don't allow one in the next round either.
 				continue
 			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
@@ -294,8 +294,8 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 // streams describes the streams that [phases.openStreams] opens into one node, and the outcome of
 // opening them.
 type streams struct {
-	// Both fields map a vbucket to the producer of its stream. They differ in whether the stream may
-	// roll back this node's copy:
+	// Both fields map a vbucket to the producer of its stream. They differ in whether the stream
+	// may roll back this node's copy:
 	//   - The streams in the field resume may not. They are refused if they need a rollback.
 	//   - The streams in the field open may, because they were refused in an earlier round, and the
 	//     copies have been compared again since. The rollback is still refused if the producer has
@@ -385,7 +385,8 @@ func (p *phases) admit(ctx context.Context) {
 			case d.Hold != nil, p.mustSkip(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
-				// The next round may still demote this active, so keep clients away from its node for now.
+				// The next round may still demote this active, so keep clients away from its node
+				// for now.
 				delete(refusing, node)
 			}
 		}

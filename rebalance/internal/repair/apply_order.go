@@ -82,8 +82,8 @@ func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.Appl
 	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
 	p.promoting.remove(p.bucket, node)
 	if errors.As(err, new(*dcp.ApplyError)) {
-		// The first command has failed for some vbuckets only. React as the worker does to a partial
-		// failure within one command: still set the topologies, but delete no copy.
+		// The first command has failed for some vbuckets only. React as the worker does to a
+		// partial failure within one command: still set the topologies, but delete no copy.
 		c.Delete = nil
 	} else if err != nil {
 		return err

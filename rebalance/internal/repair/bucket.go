@@ -29,9 +29,9 @@ type Options struct {
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
 	// That data is saved first.
 	Discard []string
-	// MustSave applies when a copy on a node in Discard has data that the active lacks, but the node
-	// isn't set up for saving that data. If MustSave is true, the copy is kept and the run fails. If
-	// it is false, the copy is deleted without being saved.
+	// MustSave applies when a copy on a node in Discard has data that the active lacks, but the
+	// node isn't set up for saving that data. If MustSave is true, the copy is kept and the run
+	// fails. If it is false, the copy is deleted without being saved.
 	MustSave bool
 	// Replaced lists the nodes that were failed over earlier: see [Case].Replaced.
 	Replaced []string
@@ -215,8 +215,8 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	again = again || p.awaitedAdmission()
 	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 {
-		// Another round is needed, and clients may be waiting for it. Opening streams now could delay
-		// it if a connection hangs, so let that round open them.
+		// Another round is needed, and clients may be waiting for it. Opening streams now could
+		// delay it if a connection hangs, so let that round open them.
 		return true
 	}
 	problems := len(r.result.Problems)
@@ -304,8 +304,8 @@ func (p *poll) resume(ctx context.Context) {
 	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
 	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		// The streams that are about to be opened let the replicas confirm durable writes again, so
-		// record that first. The tracker may believe otherwise: an interrupted failover can record that
-		// a replica is out of its active's topology, without ever changing that topology.
+		// record that first. The tracker may believe otherwise: an interrupted failover can record
+		// that a replica is out of its active's topology, without ever changing that topology.
 		for _, d := range sound {
 			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}

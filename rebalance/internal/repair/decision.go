@@ -35,11 +35,11 @@ type Decision struct {
 	// Discarded lists the nodes whose copies are deleted although they have data that the active
 	// lacks. The caller must save that data before it carries out the decision.
 	//
-	// A node is only listed if it is in [Case].Discard, or if the extra data is what its engine wrote
-	// after a restart, before client traffic was enabled.
+	// A node is only listed if it is in [Case].Discard, or if the extra data is what its engine
+	// wrote after a restart, before client traffic was enabled.
 	Discarded []string
-	// Stale lists the nodes whose copies can't safely catch up, and must be rebuilt from scratch: see
-	// decision_stale.go. Who deletes such a copy depends on its node:
+	// Stale lists the nodes whose copies can't safely catch up, and must be rebuilt from scratch:
+	// see decision_stale.go. Who deletes such a copy depends on its node:
 	//   - If the node is a replica in Chain, one of the Actions deletes the copy once the active
 	//     serves clients. Until then the copy gets no stream.
 	//   - Otherwise the node is joining the bucket (see [Case].Reserved). The move that would have
@@ -143,11 +143,11 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others, so fall back to the map's active. The replicas will lose
-		// any non-durable writes that this copy lacks.
+		// No copy has the data of all others, so fall back to the map's active. The replicas will
+		// lose any non-durable writes that this copy lacks.
 		//
-		// That is only acceptable if the copy has everything else that may have been acknowledged to
-		// clients:
+		// That is only acceptable if the copy has everything else that may have been acknowledged
+		// to clients:
 		//   - All data of the dead copies, because a dead copy may have been active.
 		//   - All durable writes that the replicas have confirmed.
 		best = v.chain.Active()
@@ -234,12 +234,13 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Another copy has more data than the active, and should replace it. This decision only sets
-		// the active to dead. That stops the writes, so that the next decision can compare the copies
-		// reliably.
+		// Another copy has more data than the active, and should replace it. This decision only
+		// sets the active to dead. That stops the writes, so that the next decision can compare the
+		// copies reliably.
 		//
-		// The next decision can only choose an active if some node in the chains has data. So if the
-		// better copy is outside the chains, make sure that the demoted copy is in the new chain.
+		// The next decision can only choose an active if some node in the chains has data. So if
+		// the better copy is outside the chains, make sure that the demoted copy is in the new
+		// chain.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -271,9 +272,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// Compare the active with the copies outside the chains too. A move may have been building one
-		// of them, so it may have writes that the active has lost. This is skipped for an empty active,
-		// because then even a long outdated leftover copy would look better.
+		// Compare the active with the copies outside the chains too. A move may have been building
+		// one of them, so it may have writes that the active has lost. This is skipped for an empty
+		// active, because then even a long outdated leftover copy would look better.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -287,8 +288,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 				ahead = append(ahead, node)
 			}
 			if slices.Contains(members, node) {
-				// Only copies in the chains are checked for a conflict, because only they would be rolled
-				// back to match the active. A copy outside the chains just keeps its extra data.
+				// Only copies in the chains are checked for a conflict, because only they would be
+				// rolled back to match the active. A copy outside the chains just keeps its extra
+				// data.
 				named = append(named, node)
 			}
 		case unread:

@@ -35,7 +35,8 @@ type FailoverCase struct {
 	// Lacks and Endangered describe two ways in which the failover could lose acknowledged writes.
 	// Each is nil if there is no such risk.
 	//
-	// Lacks is set if some writes may be missing from every surviving copy: see insync.Tracker.Lacks.
+	// Lacks is set if some writes may be missing from every surviving copy: see
+	// insync.Tracker.Lacks.
 	//
 	// Endangered is set if a surviving active may abort durable writes. These are writes that it
 	// received before it became active, and has yet to commit. It may abort them if the failover

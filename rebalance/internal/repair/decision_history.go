@@ -38,8 +38,8 @@ type Copy struct {
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
 	// Unadmitted means that the copy was loaded as an active when its engine restarted, and hasn't
-	// been compared with the other copies since. Loaded is then the last seqno that was in the copy's
-	// file.
+	// been compared with the other copies since. Loaded is then the last seqno that was in the
+	// copy's file.
 	//
 	// The engine may have made further changes since, such as expirations. No other copy has those,
 	// because the node has had neither streams nor client traffic enabled since the restart.
@@ -182,9 +182,9 @@ func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
 	// Walk the second copy's failover log from the newest entry back to the one that its latest
-	// changes belong to. The entries on the way have no changes, but finding one of them in the first
-	// copy proves a shared history just as well. They may be the only proof left, because after many
-	// crashes they have pushed all older entries out of the log.
+	// changes belong to. The entries on the way have no changes, but finding one of them in the
+	// first copy proves a shared history just as well. They may be the only proof left, because
+	// after many crashes they have pushed all older entries out of the log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true

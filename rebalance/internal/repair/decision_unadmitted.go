@@ -63,8 +63,8 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 		//
 		// If it has the same vbucket UUID as its would-be replacement, report a conflict. A stream
 		// between the two copies wouldn't notice that they have diverged, and would mix their
-		// histories. If the UUIDs differ, there is no such danger, so return false and let the usual
-		// rules decide.
+		// histories. If the UUIDs differ, there is no such danger, so return false and let the
+		// usual rules decide.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true

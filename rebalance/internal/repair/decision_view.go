@@ -52,9 +52,9 @@ type Case struct {
 	// Replaceable and Unsaved both list nodes whose copy is an active that has just restarted: see
 	// [Copy].Unadmitted.
 	//
-	// A node is in Replaceable if failing that copy over would lose nothing. It is in Unsaved if this
-	// run has tried and failed to save the changes that only that copy has, so the copy must not be
-	// deleted.
+	// A node is in Replaceable if failing that copy over would lose nothing. It is in Unsaved if
+	// this run has tried and failed to save the changes that only that copy has, so the copy must
+	// not be deleted.
 	Replaceable, Unsaved []string
 	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
 	// restart, and still haven't enabled it. Their replicas can't confirm any write.
@@ -85,8 +85,8 @@ type view struct {
 	refusing    []string
 	finding     findings.Finding
 	// superseded names a node whose restarted active is to be deleted and rebuilt. So that the
-	// decision ignores that copy's data, the node's entry in the field copies is an empty, dead copy.
-	// Only [view.decideUnadmitted] sets this field.
+	// decision ignores that copy's data, the node's entry in the field copies is an empty, dead
+	// copy. Only [view.decideUnadmitted] sets this field.
 	superseded string
 	gaps       map[string]insync.Gap
 	copies     map[string]Copy

@@ -24,8 +24,8 @@ type FailoverResult struct {
 	// Promoted maps each vbucket that has got a new active to that active's node. Overruled and
 	// HalfBuilt repeat the entries for promotions that may have lost data:
 	//   - Overruled has those where no copy had the data of all the others.
-	//   - HalfBuilt has those where the new active was still receiving its first snapshot, and so may
-	//     lack documents of any age.
+	//   - HalfBuilt has those where the new active was still receiving its first snapshot, and so
+	//     may lack documents of any age.
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the vbuckets that have kept their active, and have only lost replicas.
 	Shortened int
@@ -83,9 +83,9 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
 	// The failover has stopped the workers of the failed-over nodes. Restart the worker of any such
-	// node that is still in the map, because some of its vbuckets couldn't be failed over. Only nodes
-	// with a worker are polled, so the status would otherwise miss a crash of that node until the
-	// janitor is next allowed to run.
+	// node that is still in the map, because some of its vbuckets couldn't be failed over. Only
+	// nodes with a worker are polled, so the status would otherwise miss a crash of that node until
+	// the janitor is next allowed to run.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
@@ -143,8 +143,8 @@ type failover struct {
 	// unreachable lists the failed-over nodes whose workers couldn't be stopped, because their
 	// agents didn't answer. Those workers may still be carrying out the commands of a move.
 	unreachable []string
-	// dropped is the time after which the unreachable nodes can't start a takeover any more, because
-	// their agents will have discarded all queued commands by then.
+	// dropped is the time after which the unreachable nodes can't start a takeover any more,
+	// because their agents will have discarded all queued commands by then.
 	dropped time.Time
 }
 

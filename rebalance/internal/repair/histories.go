@@ -36,8 +36,8 @@ func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 		})
 		p.addHistories(ctx, needed)
 		if len(p.silent) > silent {
-			// A node has stopped answering, so its report of its copies is no longer trusted. Any of the
-			// decisions so far may have relied on that report, so make them all again.
+			// A node has stopped answering, so its report of its copies is no longer trusted. Any
+			// of the decisions so far may have relied on that report, so make them all again.
 			undecided = all
 		}
 	}
@@ -79,9 +79,9 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]
-	// Check whether the engine has restarted since the poll. Load is an ID that changes each time the
-	// engine loads the bucket. It may be missing, so a new entry in an active's failover log also
-	// counts as a restart.
+	// Check whether the engine has restarted since the poll. Load is an ID that changes each time
+	// the engine loads the bucket. It may be missing, so a new entry in an active's failover log
+	// also counts as a restart.
 	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID
 	if history.Load != own.Load || newBranch {
 		p.silent[key.Node] = engineconn.ErrRestarted

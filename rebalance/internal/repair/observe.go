@@ -85,9 +85,9 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			switch answer, answered := answers[node]; {
 			case answer.Admits:
 			case answered:
-				// The node answers but has client traffic disabled, so it has restarted. It may have served
-				// clients for a long time between the last poll and the restart. Tell the tracker when it
-				// was last heard from before it went down.
+				// The node answers but has client traffic disabled, so it has restarted. It may
+				// have served clients for a long time between the last poll and the restart. Tell
+				// the tracker when it was last heard from before it went down.
 				t.LastHeard(node, r.Workers.Interrupted(node))
 			case !r.Workers.Heard(node):
 				t.LastHeard(node, r.Workers.LastHeard(node))

@@ -29,9 +29,9 @@ type poll struct {
 	// histories has the failover logs that have been read since the poll. A log that couldn't be
 	// read has an empty entry, so that it isn't requested again.
 	histories map[insync.Key][]kv.FailoverEntry
-	// silent has the nodes that answered the poll, but then restarted or failed a follow-up request.
-	// What they reported about their actives may be outdated, so decisions treat them as if they had
-	// never answered. They are not queried again.
+	// silent has the nodes that answered the poll, but then restarted or failed a follow-up
+	// request. What they reported about their actives may be outdated, so decisions treat them as
+	// if they had never answered. They are not queried again.
 	silent engineconn.Failed
 	// cloned supports copy-on-write for the field answers. Each answer's Copies map is shared with
 	// the [insync.Tracker] at first, and must be cloned before it is modified. These are the nodes

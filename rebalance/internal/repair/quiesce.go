@@ -56,8 +56,9 @@ func (f *failover) quiesce(ctx context.Context) {
 			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), actives, others))
 		})
 		if block != nil {
-			// The node has blocked writes, so the error only concerns the wait for its replicas, and can
-			// be ignored. Comparing the copies later shows whether the replicas have everything.
+			// The node has blocked writes, so the error only concerns the wait for its replicas,
+			// and can be ignored. Comparing the copies later shows whether the replicas have
+			// everything.
 			err = nil
 		}
 		return block, err

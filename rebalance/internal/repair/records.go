@@ -28,8 +28,8 @@ type record struct {
 	// tracker is nil until it has been read from the store.
 	tracker *insync.Tracker
 	// version is incremented by each attempt to write the tracker to the store. If it changes while
-	// [Repairer.Watch] is polling, another operation has updated the tracker. The poll's answers may
-	// then be older than what the tracker already knows.
+	// [Repairer.Watch] is polling, another operation has updated the tracker. The poll's answers
+	// may then be older than what the tracker already knows.
 	version uint64
 	// matched caches the last poll whose copies and topologies all matched the map. An idle bucket
 	// keeps giving the same answers, which then needn't be compared with the map again.

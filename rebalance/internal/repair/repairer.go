@@ -47,9 +47,9 @@ type Workers interface {
 	// Stop stops the worker of a bucket on a node, and closes its connections. It does not contact
 	// the node.
 	Stop(ctx context.Context, bucket, node string) error
-	// Renew ends all of a bucket's streams into a node whose engine doesn't answer, by replacing the
-	// node's worker with a new one that has no streams. For each vbucket, it returns the highest
-	// seqno that the node may have confirmed for durable writes before then.
+	// Renew ends all of a bucket's streams into a node whose engine doesn't answer, by replacing
+	// the node's worker with a new one that has no streams. For each vbucket, it returns the
+	// highest seqno that the node may have confirmed for durable writes before then.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
 	// receive messages from its engine.
@@ -59,22 +59,23 @@ type Workers interface {
 	// LastHeard returns when the last message from a node was received, or the zero time if that is
 	// unknown.
 	LastHeard(node string) time.Time
-	// Interrupted is for a node that has recovered from an outage. It returns when that outage began,
-	// meaning the time of the node's last message before it, or the zero time if that is unknown.
+	// Interrupted is for a node that has recovered from an outage. It returns when that outage
+	// began, meaning the time of the node's last message before it, or the zero time if that is
+	// unknown.
 	Interrupted(node string) time.Time
 	// Dropped helps when Stop has failed with the given error, so that the node's agent may still
-	// have commands in its queue. It returns the time by which the agent will have discarded them, or
-	// the zero time if the agent isn't running. It returns false if there is no known such time.
+	// have commands in its queue. It returns the time by which the agent will have discarded them,
+	// or the zero time if the agent isn't running. It returns false if there is no known such time.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
 	// Demote sets a node's copies of the given vbuckets to dead, if they are active. The node needs
 	// no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
-	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain. It
-	// polls the node's copies and passes them to the given function, until that function returns true
-	// or a timeout expires. It only returns a non-nil Block if the node is known to have blocked
-	// writes. The node needs no worker.
+	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain.
+	// It polls the node's copies and passes them to the given function, until that function returns
+	// true or a timeout expires. It only returns a non-nil Block if the node is known to have
+	// blocked writes. The node needs no worker.
 	Quiesce(ctx context.Context, bucket, node string, enough func(
 		context.Context, map[uint16]kv.VBucketInfo,
 	) bool) (*workercmd.Block, error)
@@ -101,11 +102,11 @@ type Maps interface {
 	Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 	NextEpoch(ctx context.Context) (uint64, error)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	// Check returns an error if the bucket's stored map must not be applied to the nodes, for example
-	// because they have a newer one.
+	// Check returns an error if the bucket's stored map must not be applied to the nodes, for
+	// example because they have a newer one.
 	//
-	// A repair calls Check at its start, with nil for the copies. It calls it again after each poll,
-	// with the copies that the nodes have reported.
+	// A repair calls Check at its start, with nil for the copies. It calls it again after each
+	// poll, with the copies that the nodes have reported.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
@@ -200,27 +201,27 @@ type run struct {
 	// leaves those vbuckets unchanged.
 	unfenced map[uint16][]string
 	// rollBack is the set of streams that are now allowed to roll their replica back. A stream is
-	// added when its first attempt is refused because it needs a rollback. The second attempt is made
-	// in a later round, after the copies have been compared again.
+	// added when its first attempt is refused because it needs a rollback. The second attempt is
+	// made in a later round, after the copies have been compared again.
 	rollBack map[vbmap.Stream]bool
 	// unsaved lists the nodes whose diverged changes this run has failed to save to files. Each has
 	// an active that diverged from its replicas after a restart: see decision_unadmitted.go. Such a
 	// copy would normally be deleted, but later rounds now leave its vbucket unchanged.
 	unsaved []string
-	// forecast means that the run only simulates a failover, and that no real one is about to follow.
-	// Such a run records nothing in the bucket's [insync.Tracker].
+	// forecast means that the run only simulates a failover, and that no real one is about to
+	// follow. Such a run records nothing in the bucket's [insync.Tracker].
 	//
 	// The simulation doesn't poll the nodes that it pretends to fail over, although they keep
 	// running. The tracker would take their missing answers for a fault, and wrongly mark copies as
 	// out of sync.
 	forecast bool
-	// checking means that the run is the dry run of a failover, which needs a stricter test for which
-	// replicas are in sync.
+	// checking means that the run is the dry run of a failover, which needs a stricter test for
+	// which replicas are in sync.
 	//
 	// A real failover first ends the streams from the failed-over nodes, but a dry run doesn't. If
-	// other nodes still hear from a node that doesn't answer the manager, that node may be accepting
-	// writes right now. Its replicas then only count as in sync if they are proven to keep up with
-	// it.
+	// other nodes still hear from a node that doesn't answer the manager, that node may be
+	// accepting writes right now. Its replicas then only count as in sync if they are proven to
+	// keep up with it.
 	checking bool
 	// reinstating means that the run has used up its one extra round for adding replicas back to
 	// their actives' topologies. That takes an extra round because a replica must first have a

@@ -24,8 +24,8 @@ type reservation struct {
 	// nodes are the joining nodes.
 	nodes []string
 	// target is the rebalance's target map. An old copy only stays reserved if this map assigns its
-	// vbucket to its node. Until the rebalance has chosen a map, target is nil, and all copies on the
-	// joining nodes are reserved.
+	// vbucket to its node. Until the rebalance has chosen a map, target is nil, and all copies on
+	// the joining nodes are reserved.
 	target vbmap.Map
 	// stale has the nodes whose copies the last repair has found stale, by vbucket.
 	stale map[uint16][]string

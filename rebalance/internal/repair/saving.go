@@ -59,10 +59,10 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 		case err != nil && agreed:
 			return false, err
 		case err != nil:
-			// It was the repair itself, and not the caller, that chose to discard these copies: they are
-			// restarted actives that have diverged. Since they can't be saved, have the next round leave
-			// their vbuckets unchanged. Don't abort the run, because the clients of the node's other
-			// vbuckets are waiting for it.
+			// It was the repair itself, and not the caller, that chose to discard these copies:
+			// they are restarted actives that have diverged. Since they can't be saved, have the
+			// next round leave their vbuckets unchanged. Don't abort the run, because the clients
+			// of the node's other vbuckets are waiting for it.
 			p.recordFailure(err)
 			p.unsaved, did = append(p.unsaved, node), true
 		}
@@ -132,9 +132,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
 		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
-			// There is nothing to save if the active has all the data of the node's copy. Nor is there if
-			// the chain is empty and the node is returning from a planned stop, because its copy is then
-			// going to become the active.
+			// There is nothing to save if the active has all the data of the node's copy. Nor is
+			// there if the chain is empty and the node is returning from a planned stop, because
+			// its copy is then going to become the active.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

@@ -23,7 +23,8 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
 		// errNewMap means that nothing was sent: a new connection first fetches the node's map, and
-		// that map was newer than m. Most vbuckets are still where m says, so send the requests anyway.
+		// that map was newer than m. Most vbuckets are still where m says, so send the requests
+		// anyway.
 		if errors.Is(err, errNewMap) {
 			return c.sendTo(ctx, w, batch)
 		}
@@ -52,8 +53,8 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 					continue
 				}
 			}
-			// The rest of the batch hasn't been sent. Route it again, as a new batch, if one of these has
-			// happened:
+			// The rest of the batch hasn't been sent. Route it again, as a new batch, if one of
+			// these has happened:
 			//   - The map has changed.
 			//   - Another call has started to use one of its keys.
 			//   - The lock that it was waiting for, p.behind, has been released.
@@ -78,13 +79,13 @@ type part struct {
 	// is set to that key. The request then gets a part of its own, so that its wait for the key
 	// doesn't hold up the rest of the batch.
 	key string
-	// The field behind is set if a request's key is only locked by an earlier batch that has returned
-	// without its replies, for example after a timeout. It is that batch's lock, and replaces the
-	// field key.
+	// The field behind is set if a request's key is only locked by an earlier batch that has
+	// returned without its replies, for example after a timeout. It is that batch's lock, and
+	// replaces the field key.
 	//
 	// All requests that wait for this lock then form one part, so a retry of the batch needs one
-	// goroutine instead of one for each key. That goroutine sends just the first request, which waits
-	// for the lock. Afterwards it splits the other requests into new parts.
+	// goroutine instead of one for each key. That goroutine sends just the first request, which
+	// waits for the lock. Afterwards it splits the other requests into new parts.
 	behind *keyLock
 	// sender spreads a batch's durable writes over several goroutines, so that they are sent in
 	// parallel. [Client.split] numbers the goroutines from 1, and assigns the vbuckets to them in

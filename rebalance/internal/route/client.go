@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// attemptTimeout is how long a read waits for its reply. A write may wait longer, and only times
-	// out once no reply at all has arrived on its connection for this long.
+	// attemptTimeout is how long a read waits for its reply. A write may wait longer, and only
+	// times out once no reply at all has arrived on its connection for this long.
 	attemptTimeout = 10 * time.Second
 	// defaultTimeout is the default for [Options].Timeout. It leaves time for a few attempts, even
 	// if each runs into attemptTimeout.

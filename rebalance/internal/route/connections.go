@@ -14,9 +14,10 @@ import (
 // session keeps one connection to a node, and replaces it when it has ended.
 type session struct {
 	*kv.Session
-	// checked records the last connection that [Client.checkBucket] has examined, and the bucket that
-	// it is bound to. It is nil before the first check. The session may have lost that connection
-	// since, so make sure that it is still open or current before you rely on the record.
+	// checked records the last connection that [Client.checkBucket] has examined, and the bucket
+	// that it is bound to. It is nil before the first check. The session may have lost that
+	// connection since, so make sure that it is still open or current before you rely on the
+	// record.
 	checked atomic.Pointer[checkedConnection]
 }
 

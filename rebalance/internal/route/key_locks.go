@@ -12,8 +12,8 @@ import (
 // nodeWrites is the state of the client's writes to one node. The client's mutex guards it, and
 // all its locks and lanes.
 type nodeWrites struct {
-	// lanes has the connections for writes: a pool of fixed size for each [Kind] of write. The entry
-	// for reads is empty.
+	// lanes has the connections for writes: a pool of fixed size for each [Kind] of write. The
+	// entry for reads is empty.
 	lanes [kinds][]*lane
 	// keys has the queue of locks for each key that is in use. A lock stays in the queues of all
 	// its keys until its last call is released. No queue is empty, and the first lock of a queue is
@@ -62,9 +62,9 @@ const (
 	// awaitingLane means that the lock has reached the front of the queue of each of its keys, and
 	// is waiting for a [lane] on which to send its writes.
 	awaitingLane
-	// overtaken means that the lock has its connection, but must wait for its key again. While it was
-	// waiting for the connection, non-durable writes to the key were allowed to go first, and they
-	// have yet to finish. No further writes may go first now, so that the lock doesn't starve.
+	// overtaken means that the lock has its connection, but must wait for its key again. While it
+	// was waiting for the connection, non-durable writes to the key were allowed to go first, and
+	// they have yet to finish. No further writes may go first now, so that the lock doesn't starve.
 	overtaken
 	// writing means that the lock is granted, and that its calls may send their requests.
 	writing

@@ -58,9 +58,9 @@ const (
 // replica doesn't hold up the calls that don't need it.
 type group struct {
 	kind Kind
-	// waitsFor has the addresses of the other nodes that could delay the call. Usually these are the
-	// vbucket's first two replicas. For a write that is sent to the destination of a move, it is the
-	// node that is taking the vbucket over. The array is empty for non-durable writes.
+	// waitsFor has the addresses of the other nodes that could delay the call. Usually these are
+	// the vbucket's first two replicas. For a write that is sent to the destination of a move, it
+	// is the node that is taking the vbucket over. The array is empty for non-durable writes.
 	waitsFor [2]string
 }
 
@@ -75,14 +75,14 @@ type lane struct {
 	// next five. On a slow link, all connections would otherwise look stalled, so the client would
 	// open many, and they would only slow each other down.
 	stallTimeout time.Duration
-	// The field group says which [group] of calls is using this connection. Calls of different groups
-	// never use it at the same time. The value has no meaning while the connection is idle.
+	// The field group says which [group] of calls is using this connection. Calls of different
+	// groups never use it at the same time. The value has no meaning while the connection is idle.
 	group group
-	// calls is the number of calls that are using this connection, including those that have returned
-	// with unanswered writes. The lane is idle if the number is 0, and busy otherwise.
+	// calls is the number of calls that are using this connection, including those that have
+	// returned with unanswered writes. The lane is idle if the number is 0, and busy otherwise.
 	//
-	// The client only closes a busy connection after doubtTimeout. Closing it unlocks the keys of its
-	// unanswered writes, although the node may still execute them.
+	// The client only closes a busy connection after doubtTimeout. Closing it unlocks the keys of
+	// its unanswered writes, although the node may still execute them.
 	calls int
 	// keysInDoubt is the total number of keys of the lane's calls that are in doubt.
 	keysInDoubt int
@@ -144,8 +144,9 @@ func (l *lane) takesMore() bool {
 	switch {
 	case l.group.kind == DurableWrite, l.calls >= maxCalls:
 		return false
-	// Callbacks may hold a connection without sending anything, so a lack of replies proves nothing.
-	// The connection only counts as stalled if a callback has also returned with unanswered writes.
+	// Callbacks may hold a connection without sending anything, so a lack of replies proves
+	// nothing. The connection only counts as stalled if a callback has also returned with
+	// unanswered writes.
 	case l.group.kind == Callback:
 		return l.keysInDoubt == 0 || !l.isSilent(baseStallTimeout)
 	}
@@ -190,9 +191,9 @@ func (n *nodeWrites) choose(w *call) *lane {
 			}
 		}
 	}
-	// A group only gets another lane while it uses fewer lanes than are idle. So a group whose writes
-	// hang, for example on a dead replica, takes only about half of the available lanes, and leaves
-	// the rest to the others.
+	// A group only gets another lane while it uses fewer lanes than are idle. So a group whose
+	// writes hang, for example on a dead replica, takes only about half of the available lanes, and
+	// leaves the rest to the others.
 	if spare > 0 {
 		return idle
 	}

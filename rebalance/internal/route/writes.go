@@ -99,8 +99,8 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
 		// Package kv normally closes a connection whose socket has accepted no data for a while.
-		// Disable that. Closing the connection would unlock the keys of its unanswered writes, although
-		// the node may still execute them, and that must not happen before doubtTimeout.
+		// Disable that. Closing the connection would unlock the keys of its unanswered writes,
+		// although the node may still execute them, and that must not happen before doubtTimeout.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
@@ -158,9 +158,9 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 		n.release(lock)
 		return
 	}
-	// If this connection is broken, or has stopped getting replies, the idle connections to the node
-	// may have the same fault. Close them now. Otherwise each of them would be used for one more
-	// write, and make it fail.
+	// If this connection is broken, or has stopped getting replies, the idle connections to the
+	// node may have the same fault. Close them now. Otherwise each of them would be used for one
+	// more write, and make it fail.
 	if conn.Err() != nil {
 		n.closeIdle(0, 0)
 	} else if lock.lane.isSilent(attemptTimeout) {

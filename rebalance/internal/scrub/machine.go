@@ -46,8 +46,8 @@ type record struct {
 	//   - Limits has the bucket's maximum TTLs.
 	//   - Servers lists the bucket's servers.
 	//   - Away lists its former servers, which may return with their old copies.
-	//   - Epoch is the bucket's epoch. A new value shows that copies may have been moved or rebuilt.
-	//     It is only updated while some copies are known to differ or to be unreadable.
+	//   - Epoch is the bucket's epoch. A new value shows that copies may have been moved or
+	//     rebuilt. It is only updated while some copies are known to differ or to be unreadable.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
@@ -115,8 +115,8 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			// Don't compare a vbucket early if it has an unreadable copy. Each attempt to read that copy
-			// fails, and frequent failures could make the node's disk look broken.
+			// Don't compare a vbucket early if it has an unreadable copy. Each attempt to read that
+			// copy fails, and frequent failures could make the node's disk look broken.
 			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
 				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 			}

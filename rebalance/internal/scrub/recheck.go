@@ -27,8 +27,8 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	p.rechecks.observe(now, chains)
 	for _, at := range p.rechecks.due(now) {
 		// Only require the nodes in this vbucket's chain to be healthy, and not all of the bucket's
-		// nodes. A recorded difference can block the very rebalance that would heal the cluster, until
-		// this check shows that the difference is gone.
+		// nodes. A recorded difference can block the very rebalance that would heal the cluster,
+		// until this check shows that the difference is gone.
 		mustWait := func() bool { return p.obstacleOn(at.bucket, chains[at].Members()) != "" }
 		if !mustWait() {
 			return p.recheckOne(ctx, at, chains[at], mustWait), err

@@ -17,8 +17,8 @@ type Setting struct {
 	Name string
 	// Changes means that the setting can change after the bucket has been created.
 	Changes bool
-	// Tracked means that the manager checks that the engines run with the setting's stored value. If
-	// no value is stored yet, it first takes one from the engines: see [Learn].
+	// Tracked means that the manager checks that the engines run with the setting's stored value.
+	// If no value is stored yet, it first takes one from the engines: see [Learn].
 	Tracked bool
 
 	// field is the setting's field in every struct that carries it.

@@ -392,8 +392,8 @@ type Live struct {
 	// Throttle is the throttle from the configuration; a command may have overridden it since.
 	Throttle  cluster.Throttle
 	DiskSpace map[string]int64
-	// AutoFailover has the settings from the configuration, with defaults filled in. The settings in
-	// effect may differ, because an operator can change them at run time.
+	// AutoFailover has the settings from the configuration, with defaults filled in. The settings
+	// in effect may differ, because an operator can change them at run time.
 	AutoFailover cluster.AutoFailoverSettings
 }
 

@@ -33,8 +33,8 @@ var roles = map[string]grant{
 		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
 		"SystemXattrRead", "SystemXattrWrite", "MetaWrite", "SimpleStats",
 	}},
-	// This role needs no privilege from the engine. But a user can only select a bucket with at least
-	// one privilege for it, so the role gets one that allows nothing by itself.
+	// This role needs no privilege from the engine. But a user can only select a bucket with at
+	// least one privilege for it, so the role gets one that allows nothing by itself.
 	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}},
 }
 

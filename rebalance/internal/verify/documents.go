@@ -12,11 +12,11 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, which is only
-	// filled in for managers that run earlier releases.
+	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, which is
+	// only filled in for managers that run earlier releases.
 	//
-	// Rev can't be compared because it can differ between healthy copies: preparing a durable delete
-	// raises it in the active's memory, and it stays raised if the delete is aborted.
+	// Rev can't be compared because it can differ between healthy copies: preparing a durable
+	// delete raises it in the active's memory, and it stays raised if the delete is aborted.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
 	// Value is a hash of the document's value, or the hash of an empty value if values are not
@@ -30,8 +30,8 @@ func (d Document) Exists() bool { return d.Seqno != 0 && !d.Deleted }
 // Difference describes a document that differs between the active and the replica of a vbucket.
 type Difference struct {
 	// Active and Replica are the document as each of the two copies has it. A field is zero if its
-	// copy doesn't have the document. It is also zero if its copy only has an older version than the
-	// other copy.
+	// copy doesn't have the document. It is also zero if its copy only has an older version than
+	// the other copy.
 	Active, Replica Document
 }
 

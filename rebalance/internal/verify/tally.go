@@ -15,8 +15,8 @@ import (
 
 const (
 	// maxOpen is the most unresolved differences that a comparison keeps in memory. A document that
-	// has only appeared in one of the two streams so far counts as one. Each [kind] of difference has
-	// its own allowance, so that a flood of one kind can't crowd out the others.
+	// has only appeared in one of the two streams so far counts as one. Each [kind] of difference
+	// has its own allowance, so that a flood of one kind can't crowd out the others.
 	maxOpen = 200_000
 	// maxSample limits [Result].Sample.
 	maxSample = 1000
@@ -45,8 +45,8 @@ type Result struct {
 	//   - ReplicaExpiresFirst: a document expires earlier in the replica than in the active.
 	//   - OtherFields: a document differs in something other than its expiry.
 	//
-	// If Truncated is true, a field may be set by a difference that didn't fit into memory, and that
-	// a second comparison therefore couldn't confirm.
+	// If Truncated is true, a field may be set by a difference that didn't fit into memory, and
+	// that a second comparison therefore couldn't confirm.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
 	// ActiveExpiry is the first Unix time at which the active will expire a document too early,
 	// compared with the replica. ReplicaExpiry is the first time at which the replica will do so,
@@ -54,8 +54,8 @@ type Result struct {
 	ActiveExpiry, ReplicaExpiry int64
 
 	// These fields let the next comparison confirm this one's differences. The open map holds each
-	// difference under the hash of its document's key. The overflow array summarises the differences
-	// for which the map had no room.
+	// difference under the hash of its document's key. The overflow array summarises the
+	// differences for which the map had no room.
 	open     map[uint64]mark
 	overflow [kinds]summary
 }
@@ -87,8 +87,8 @@ type mark struct {
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
-	// lacking is set if only one of the two copies has the document at this seqno. It names the other
-	// copy. It is 0 if both copies have that seqno.
+	// lacking is set if only one of the two copies has the document at this seqno. It names the
+	// other copy. It is 0 if both copies have that seqno.
 	lacking side
 }
 

@@ -40,9 +40,9 @@ type Ahead struct {
 
 // Token is the fencing token of a [Change].
 type Token struct {
-	// Epoch is a number that identifies the operation that sends the change, such as a rebalance or a
-	// janitor run. Each operation gets a higher epoch from the store than all before it. That lets a
-	// worker refuse late changes from an older operation.
+	// Epoch is a number that identifies the operation that sends the change, such as a rebalance or
+	// a janitor run. Each operation gets a higher epoch from the store than all before it. That
+	// lets a worker refuse late changes from an older operation.
 	Epoch uint64 `json:"epoch"`
 	// Owner names the operation that takes charge of the streams that this command opens, such as a
 	// rebalance. If one of these streams breaks, only that operation may reopen it, until the
@@ -117,16 +117,18 @@ type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
 	// Resume opens the streams only if they can continue from where their copies are. A stream that
-	// would need a rollback fails with a *dcp.RollbackRefused. The manager then compares the copies.
-	// If it decides to allow the rollback, it sends the command again with Resume set to false.
+	// would need a rollback fails with a *dcp.RollbackRefused. The manager then compares the
+	// copies. If it decides to allow the rollback, it sends the command again with Resume set to
+	// false.
 	//
-	// The rollback is only allowed if the connection to the producer is still the one on which it was
-	// refused. After a reconnect, the producer may have lost more data than the manager's comparison
-	// showed.
+	// The rollback is only allowed if the connection to the producer is still the one on which it
+	// was refused. After a reconnect, the producer may have lost more data than the manager's
+	// comparison showed.
 	Resume bool `json:"resume,omitempty"`
-	// Patience limits how long the command waits for its streams to come up, if Resume is set. After
-	// that time, the worker goes on opening the remaining streams in the background, and doesn't
-	// report them as failed. The field is ignored if it is 0, and by agents of earlier releases.
+	// Patience limits how long the command waits for its streams to come up, if Resume is set.
+	// After that time, the worker goes on opening the remaining streams in the background, and
+	// doesn't report them as failed. The field is ignored if it is 0, and by agents of earlier
+	// releases.
 	Patience time.Duration `json:"patience,omitempty"`
 	// ConnectTimeout limits how long the command waits for a connection to a producer, if Resume is
 	// set. After that time, it reports a *dcp.NotConnectedError for each stream that has no
@@ -354,8 +356,8 @@ type Copies struct {
 	Streams map[uint16]string `json:"streams"`
 	Wanted  map[uint16]string `json:"wanted"`
 	// Heard maps each producer to the time since this node last received anything from it over a
-	// replication. The times are rounded to whole minutes, so that an unchanged node gives identical
-	// replies to successive queries.
+	// replication. The times are rounded to whole minutes, so that an unchanged node gives
+	// identical replies to successive queries.
 	Heard map[string]time.Duration `json:"heard,omitempty"`
 	// Silent lists the producers that have sent this node nothing for longer than is normal for a
 	// healthy replication. It maps each to the length of that silence, in whole seconds.

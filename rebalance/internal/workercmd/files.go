@@ -41,10 +41,10 @@ type Download struct {
 	// download has failed.
 	Bytes  uint64 `json:"bytes,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Received lets the caller see whether the node's downloads are making progress. It is the total
-	// number of bytes received for all vbuckets of the bucket, because engines report no progress for
-	// a single download. It is only set in replies that say that the download is still running or
-	// queued.
+	// Received lets the caller see whether the node's downloads are making progress. It is the
+	// total number of bytes received for all vbuckets of the bucket, because engines report no
+	// progress for a single download. It is only set in replies that say that the download is still
+	// running or queued.
 	Received uint64 `json:"received,omitempty"`
 }
 

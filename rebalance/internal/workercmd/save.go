@@ -9,9 +9,9 @@ type Save struct {
 	UUID     string `json:"uuid"`
 	VBuckets int    `json:"vbuckets"`
 	Tails    []Tail `json:"tails,omitempty"`
-	// Prune asks the command to delete damaged documents too. It lists active copies, from which the
-	// command deletes every document that the engine can't read from disk. Agents before release 1.0
-	// ignore this field.
+	// Prune asks the command to delete damaged documents too. It lists active copies, from which
+	// the command deletes every document that the engine can't read from disk. Agents before
+	// release 1.0 ignore this field.
 	Prune []Tail `json:"prune,omitempty"`
 }
 
@@ -26,8 +26,8 @@ type Tail struct {
 	// Open warns that the tail may end in the middle of a DCP snapshot. Don't request a stream that
 	// stops exactly at the tail's last seqno in that case, because the engine might never end it.
 	Open bool `json:"open,omitempty"`
-	// Whole means that the entire copy is to be saved, because an operator has decided to discard it.
-	// Any parts that can't be read are then skipped. Release 1.0 added this field.
+	// Whole means that the entire copy is to be saved, because an operator has decided to discard
+	// it. Any parts that can't be read are then skipped. Release 1.0 added this field.
 	Whole bool `json:"whole,omitempty"`
 }
 

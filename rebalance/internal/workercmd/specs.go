@@ -90,8 +90,8 @@ type Limits struct {
 	// Grace is how long a worker that gets a [Prepare] waits for the running commands of older
 	// epochs. After that, it resets its connections to the node, which makes those commands fail.
 	Grace time.Duration
-	// Replication holds the timeouts for the DCP replications into the node. The replications enforce
-	// these, not the worker.
+	// Replication holds the timeouts for the DCP replications into the node. The replications
+	// enforce these, not the worker.
 	Replication dcp.Limits
 }
 

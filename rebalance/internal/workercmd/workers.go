@@ -17,14 +17,15 @@ type Workers interface {
 	// without sending anything to the node. The result says up to which seqnos the node may have
 	// acknowledged durable writes over these replications.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
-	// Worker returns the process to send commands to, for one bucket on one node. The process replies
-	// to each [Command] with an [Answer]. It answers reads at any time, and runs changes to the same
-	// vbucket in the order of their arrival. Calls to it fail if the worker isn't running.
+	// Worker returns the process to send commands to, for one bucket on one node. The process
+	// replies to each [Command] with an [Answer]. It answers reads at any time, and runs changes to
+	// the same vbucket in the order of their arrival. Calls to it fail if the worker isn't running.
 	//
-	// If a replication crashes, the event that reports the crash is published first. Any replies that
-	// result from the crash come after it.
+	// If a replication crashes, the event that reports the crash is published first. Any replies
+	// that result from the crash come after it.
 	Worker(bucket, node string) *actors.PID
-	// Limit returns how long a worker lets the given command run, or 0 if the worker sets no timeout.
+	// Limit returns how long a worker lets the given command run, or 0 if the worker sets no
+	// timeout.
 	Limit(c Command) time.Duration
 
 	// Count tells the workers which of a bucket's vbuckets are being moved to a node, so that they

@@ -4,8 +4,8 @@ package etcd
 // before the outcome is known.
 type attempt struct {
 	// leader and last are the values that etcd's leader key and head key must still have for the
-	// transaction to apply. Every commit changes the head key, and the third field is the value that
-	// this one writes to it.
+	// transaction to apply. Every commit changes the head key, and the third field is the value
+	// that this one writes to it.
 	leader, last, next string
 	// unanswered means that the transaction has been sent before, without a reply. So etcd may
 	// already have applied it, or may still do so.
@@ -18,15 +18,15 @@ type attempt struct {
 // answer is etcd's response to an attempt.
 type answer struct {
 	// held is true if the transaction's conditions were met, so that etcd has applied its writes.
-	// Otherwise the other two fields hold the current values of the two keys in those conditions, the
-	// leader key and the head key.
+	// Otherwise the other two fields hold the current values of the two keys in those conditions,
+	// the leader key and the head key.
 	held         bool
 	leader, head string
 	// refused, full and failed are flags that classify etcd's error, if there was one:
 	//
 	//   - refused: etcd has rejected the request, because it is too large or etcd is out of space.
-	//   - full: etcd is out of space, in which case refused is set too. The write may still have been
-	//     applied, because the write that uses up the last space succeeds but gets this error.
+	//   - full: etcd is out of space, in which case refused is set too. The write may still have
+	//     been applied, because the write that uses up the last space succeeds but gets this error.
 	//   - failed: any other error. It is unknown whether the write was applied.
 	refused, full, failed bool
 }

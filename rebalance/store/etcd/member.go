@@ -69,8 +69,8 @@ func (m *member) connect() (*clientv3.Client, error) {
 				Backoff:           backoff.Config{BaseDelay: retryDelay, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTimeout},
 				MinConnectTimeout: callTimeout,
 			}),
-			// If there is no connection, make calls fail at once with the connection error. They would
-			// otherwise wait, and only report a timeout.
+			// If there is no connection, make calls fail at once with the connection error. They
+			// would otherwise wait, and only report a timeout.
 			grpc.WithChainUnaryInterceptor(func(
 				ctx context.Context, method string, request, reply any, to *grpc.ClientConn, invoke grpc.UnaryInvoker, o ...grpc.CallOption,
 			) error {

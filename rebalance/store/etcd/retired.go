@@ -72,8 +72,8 @@ func (o *Options) syncRetired(ctx context.Context, c calls, t *timeouts, profile
 			return ErrRetired
 		}
 		for _, id := range profile.Retired {
-			// Skip our own ID, even if the profile lists it as retired. All managers might have that same
-			// ID, and then none of them could lead.
+			// Skip our own ID, even if the profile lists it as retired. All managers might have
+			// that same ID, and then none of them could lead.
 			if id == "" || id == profile.ID || slices.Contains(recorded, record(id)) {
 				continue
 			}

@@ -276,8 +276,8 @@ type Change struct {
 	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's
 	// existing data.
 	Drop, Fresh bool
-	// Empty lists the collections whose items must all be deleted. Each is identified by its encoded
-	// collection id, which is the prefix of all its keys.
+	// Empty lists the collections whose items must all be deleted. Each is identified by its
+	// encoded collection id, which is the prefix of all its keys.
 	Empty []string
 	// Remove lists the documents to delete. Settle lists the keys whose prepare or abort marker
 	// must be deleted; writing a document also settles its key.

@@ -20,8 +20,8 @@ import (
 
 const (
 	// unfinishedSuffix marks a file that is still being created. If the process exits meanwhile,
-	// [Dir.Finish] deletes the file at the next start. It goes by the name, not the content, so that
-	// it never deletes a damaged file that merely looks incomplete.
+	// [Dir.Finish] deletes the file at the next start. It goes by the name, not the content, so
+	// that it never deletes a damaged file that merely looks incomplete.
 	unfinishedSuffix = ".unfinished"
 	// replacementSuffix marks a file that will replace a damaged one.
 	replacementSuffix = ".replacement"

@@ -18,8 +18,8 @@ type place struct {
 	// the offset of the key.
 	entry int
 	// entries is the number of entries that precede the value in its object or array. If the path
-	// doesn't exist, it is instead the total number of entries in the innermost object or array that
-	// does exist along the path.
+	// doesn't exist, it is instead the total number of entries in the innermost object or array
+	// that does exist along the path.
 	entries int
 }
 

@@ -281,8 +281,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 		return nil, err
 	}
 	// Start the request while still holding s.mu, so that the session can't end between the checks
-	// above and the start. A bucket worker thus always receives a command before it is told that the
-	// command's session has ended.
+	// above and the start. A bucket worker thus always receives a command before it is told that
+	// the command's session has ended.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Start(func() error {
 		stack.Grow()

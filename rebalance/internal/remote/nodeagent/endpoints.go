@@ -67,9 +67,9 @@ type loadGuard struct {
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// An engine gives a bucket a new ID each time it loads the bucket, so a change of that ID reveals
-	// a restart or a different engine. g.known is the last ID that the agent saw on its own engine
-	// while it had a manager. g.unknown is true if the engine now reports a different one.
+	// An engine gives a bucket a new ID each time it loads the bucket, so a change of that ID
+	// reveals a restart or a different engine. g.known is the last ID that the agent saw on its own
+	// engine while it had a manager. g.unknown is true if the engine now reports a different one.
 	known   string
 	unknown bool
 }

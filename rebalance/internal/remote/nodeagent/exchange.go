@@ -83,8 +83,8 @@ type outbox struct {
 	mu sync.Mutex
 	// open counts the orders without an answer.
 	open int
-	// timer signals the channel due once the first queued reply has waited for [linger]. It is nil if
-	// no reply is queued.
+	// timer signals the channel due once the first queued reply has waited for [linger]. It is nil
+	// if no reply is queued.
 	timer *time.Timer
 }
 

@@ -18,8 +18,8 @@ type leader struct {
 	// Left lists the clusters that the node belonged to before another cluster took it over, as
 	// abbreviated UUIDs separated by spaces.
 	//
-	// It has to be a list, because a recovery changes the cluster's UUID once for each bucket, and to
-	// the agent each new UUID is a different cluster. Agents before 0.7 drop this field.
+	// It has to be a list, because a recovery changes the cluster's UUID once for each bucket, and
+	// to the agent each new UUID is a different cluster. Agents before 0.7 drop this field.
 	Left string `json:"left,omitempty"`
 }
 

@@ -182,9 +182,9 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// Don't let Stop be cancelled. It returns the seqnos up to which the node has acknowledged
-			// durable writes, and it only returns them once. They must get into the stored reply, which
-			// is what the manager receives if it repeats the request.
+			// Don't let Stop be cancelled. It returns the seqnos up to which the node has
+			// acknowledged durable writes, and it only returns them once. They must get into the
+			// stored reply, which is what the manager receives if it repeats the request.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),

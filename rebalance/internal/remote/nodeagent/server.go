@@ -94,8 +94,8 @@ type server struct {
 	// sessionCtx ends with the leader's session, or when another manager takes over.
 	sessionCtx context.Context
 	endSession context.CancelCauseFunc
-	// directory is the revision of the newest list of engine addresses, a [wire.Directory], that the
-	// current leader has sent. Older lists are ignored.
+	// directory is the revision of the newest list of engine addresses, a [wire.Directory], that
+	// the current leader has sent. Older lists are ignored.
 	directory uint64
 	timer     actors.Stopper
 	closed    bool

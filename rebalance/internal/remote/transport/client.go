@@ -76,8 +76,8 @@ type connection struct {
 	cancel context.CancelFunc
 	conn   *http.ClientConn
 	err    error
-	// refused is set if the agent has rejected our certificate. With TLS 1.3, the handshake succeeds
-	// on our side first, and the rejection only arrives afterwards.
+	// refused is set if the agent has rejected our certificate. With TLS 1.3, the handshake
+	// succeeds on our side first, and the rejection only arrives afterwards.
 	refused atomic.Pointer[RefusedError]
 
 	// c.waiting is the number of unanswered requests. c.retired is set once the connection must not

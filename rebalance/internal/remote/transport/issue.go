@@ -30,8 +30,9 @@ type Pairs struct {
 	// node. A manager's name is only used in file names, because all managers have the same
 	// identity.
 	Managers, Agents []string
-	// Servers asks for ordinary TLS server certificates, which don't identify a manager or an agent.
-	// It maps the file name of each certificate to the host names and addresses that it is valid for.
+	// Servers asks for ordinary TLS server certificates, which don't identify a manager or an
+	// agent. It maps the file name of each certificate to the host names and addresses that it is
+	// valid for.
 	Servers map[string][]string
 	// Mutual makes the certificates in Servers valid as client certificates too.
 	Mutual bool

@@ -20,8 +20,9 @@ type Request struct {
 	// separate copies of a store can have the same term.
 	Term    Term   `json:"term,omitzero"`
 	Manager string `json:"manager,omitempty"`
-	// Session is the session's ID, which the agent has sent in its [Welcome]. Instance identifies the
-	// agent process that the request was first sent to, so that a restarted agent can refuse it.
+	// Session is the session's ID, which the agent has sent in its [Welcome]. Instance identifies
+	// the agent process that the request was first sent to, so that a restarted agent can refuse
+	// it.
 	Session  string `json:"session,omitempty"`
 	Instance string `json:"instance,omitempty"`
 	// ID stays the same if a request is repeated because it may not have arrived.
@@ -29,8 +30,8 @@ type Request struct {
 	// BeginMS limits how long the request may wait in the agent before it starts, in milliseconds.
 	// After that, the agent refuses it with [TooLate]. 0 means no limit.
 	BeginMS int64 `json:"begin_ms,omitempty"`
-	// Known works like an HTTP ETag. It is the [Answer.Digest] of the value that the manager got when
-	// it last sent this request. If the value is still the same, the agent omits it.
+	// Known works like an HTTP ETag. It is the [Answer.Digest] of the value that the manager got
+	// when it last sent this request. If the value is still the same, the agent omits it.
 	Known string `json:"known,omitempty"`
 	// Packed allows the agent to answer a command in the form of [Pack].
 	Packed bool `json:"packed,omitempty"`
@@ -40,8 +41,8 @@ type Request struct {
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
-	// Next is a follow-up command, which is sent in advance to save a round trip. The agent starts it
-	// if this request succeeds, under the ID that [NextID] derives from this request's ID. If it
+	// Next is a follow-up command, which is sent in advance to save a round trip. The agent starts
+	// it if this request succeeds, under the ID that [NextID] derives from this request's ID. If it
 	// finishes quickly, both answers are returned together.
 	Next *Next `json:"next,omitempty"`
 	// Attachment follows the JSON and an [AttachmentMark]. See [Detachable].
@@ -81,10 +82,10 @@ func NextID(id string) string { return id + "+" }
 type Answer struct {
 	Value json.RawMessage `json:"value,omitempty"`
 	Error *errdata.Data   `json:"error,omitempty"`
-	// Digest is a hash of the value. It is set for large values, and for lists of copies in the form
-	// of [Pack]. If it equals [Request].Known, the manager already has the value, so the agent omits
-	// it and sets Unchanged. That saves much traffic: the states of 65 536 vbuckets take 13 MB, and
-	// are requested every few seconds.
+	// Digest is a hash of the value. It is set for large values, and for lists of copies in the
+	// form of [Pack]. If it equals [Request].Known, the manager already has the value, so the agent
+	// omits it and sets Unchanged. That saves much traffic: the states of 65 536 vbuckets take 13
+	// MB, and are requested every few seconds.
 	Digest    string `json:"digest,omitempty"`
 	Unchanged bool   `json:"unchanged,omitempty"`
 	// Event is the number of the last [Event] that the agent had emitted when it answered. To keep
@@ -117,9 +118,9 @@ const (
 	HelloRequest  = "hello"  // Hello, Welcome
 	BeatRequest   = "beat"   // Beat, Report
 	EventsRequest = "events" // Events; the answer is a stream of lines, each an Event
-	// ExchangeRequest carries requests and events on one long-lived HTTP stream. The manager sends an
-	// Events value, and then one Order per line. The agent responds with its events, mixed with lines
-	// that each hold an Order's ID and its answer.
+	// ExchangeRequest carries requests and events on one long-lived HTTP stream. The manager sends
+	// an Events value, and then one Order per line. The agent responds with its events, mixed with
+	// lines that each hold an Order's ID and its answer.
 	ExchangeRequest  = "exchange"
 	DirectoryRequest = "directory" // Directory
 	StartRequest     = "start"     // Start, Started
@@ -203,12 +204,12 @@ type Hello struct {
 	Protocols []int    `json:"protocols"`
 	Features  []string `json:"features,omitempty"`
 	LeaseMS   int64    `json:"lease_ms"`
-	// Former lets a cluster take a node over from another cluster. It lists the UUIDs of the clusters
-	// that the node used to belong to.
+	// Former lets a cluster take a node over from another cluster. It lists the UUIDs of the
+	// clusters that the node used to belong to.
 	//
-	// Normally an agent refuses the manager of any cluster but its own. But if its own cluster is in
-	// this list, the agent switches to the sender's cluster, even if the sender's [Term] is lower
-	// than that of its previous manager.
+	// Normally an agent refuses the manager of any cluster but its own. But if its own cluster is
+	// in this list, the agent switches to the sender's cluster, even if the sender's [Term] is
+	// lower than that of its previous manager.
 	Former []string `json:"former,omitempty"`
 }
 

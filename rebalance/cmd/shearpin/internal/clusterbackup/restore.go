@@ -224,8 +224,8 @@ type plannedBucket struct {
 	// deleted.
 	existing *cluster.BucketStatus
 	replaces bool
-	// edits holds the settings that the restore will change in the existing bucket, to make it match
-	// the backup.
+	// edits holds the settings that the restore will change in the existing bucket, to make it
+	// match the backup.
 	edits cluster.BucketSettings
 }
 
@@ -334,9 +334,9 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			default:
 				fixed = append(fixed, s.Name)
 			}
-			// If the backup has no value for a setting, the restore resets that setting to its default.
-			// Warn about that, because the original bucket may not have had the default: releases before
-			// 0.8 didn't save these settings at all.
+			// If the backup has no value for a setting, the restore resets that setting to its
+			// default. Warn about that, because the original bucket may not have had the default:
+			// releases before 0.8 didn't save these settings at all.
 			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
 				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}

@@ -18,9 +18,9 @@ const (
 	// perCopy is roughly how many bytes an empty vbucket needs.
 	perDocument = 64
 	perCopy     = 30 << 10
-	// Data that can't be ejected from memory may only fill a certain percentage of a bucket's quota.
-	// The rest is needed for checkpoints, and for the values in use. The limit is engineShare if
-	// values can be ejected, and inMemoryShare if everything stays in memory.
+	// Data that can't be ejected from memory may only fill a certain percentage of a bucket's
+	// quota. The rest is needed for checkpoints, and for the values in use. The limit is
+	// engineShare if values can be ejected, and inMemoryShare if everything stays in memory.
 	engineShare   = 75
 	inMemoryShare = 90
 )

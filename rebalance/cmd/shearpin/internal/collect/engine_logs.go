@@ -21,8 +21,8 @@ func EngineLogs(ctx context.Context, nodes []string, read func(
 	var all sync.WaitGroup
 	for i, node := range nodes {
 		all.Go(func() {
-			// The logs of all nodes go into one file of at most partSize bytes. Divide half of that among
-			// the nodes, which leaves room for the headings.
+			// The logs of all nodes go into one file of at most partSize bytes. Divide half of that
+			// among the nodes, which leaves room for the headings.
 			text, absent, err := read(ctx, node, partSize/2/len(nodes))
 			switch {
 			case err != nil:

@@ -111,8 +111,9 @@ func bytesOf(text string) (int64, bool) {
 		}
 		amount, err := strconv.ParseFloat(number, 64)
 		bytes := amount * unit.bytes
-		// ParseFloat also accepts forms such as 1e3 and NaN, so check that the number has only digits
-		// and a decimal point. Without a larger unit, it must also be a whole number of bytes.
+		// ParseFloat also accepts forms such as 1e3 and NaN, so check that the number has only
+		// digits and a decimal point. Without a larger unit, it must also be a whole number of
+		// bytes.
 		plain := strings.Trim(number, "0123456789.") == ""
 		return int64(bytes), err == nil && plain && bytes < math.MaxInt64 && (unit.bytes > 1 || bytes == math.Trunc(bytes))
 	}

@@ -60,9 +60,9 @@ func (c *Console) CheckedFailover(f client.Failover) {
 // CheckedGracefulFailover prints what a graceful failover would do.
 func (c *Console) CheckedGracefulFailover(f client.Failover) {
 	for i := range f.Buckets {
-		// A non-zero NotDurable would print a line saying that some keys can't be read, which is not
-		// true after a graceful failover. The number of vbuckets that lose durable writes is still
-		// shown, because it is part of f.Warning.
+		// A non-zero NotDurable would print a line saying that some keys can't be read, which is
+		// not true after a graceful failover. The number of vbuckets that lose durable writes is
+		// still shown, because it is part of f.Warning.
 		f.Buckets[i].NotDurable = 0
 	}
 	c.CheckedFailover(f)

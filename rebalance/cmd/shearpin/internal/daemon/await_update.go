@@ -36,8 +36,8 @@ func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former st
 
 func (c *Config) checkUpdated(ctx context.Context, trusted *tls.Config, former string) error {
 	logIn := func(password string) error {
-		// Connect to the address that the daemon listens on. If that is a wildcard such as 0.0.0.0, the
-		// connection goes to this machine.
+		// Connect to the address that the daemon listens on. If that is a wildcard such as 0.0.0.0,
+		// the connection goes to this machine.
 		at := kv.Endpoint{Node: "the engine", Addr: cmp.Or(c.System,
 			c.Listen), TLS: trusted, Credentials: kv.Credentials{User: c.User, Password: password}}
 		if at.Addr[0] == ':' {

@@ -109,12 +109,12 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	if room < openFiles/2 {
 		// The daemon reserves a fixed number of descriptors for its own use. Here that is more than
 		// half of them, which would leave too few for connections. But we can't just ask for more
-		// connections: the daemon ignores max_connections if that value plus the reserve exceeds its
-		// limit on open files.
+		// connections: the daemon ignores max_connections if that value plus the reserve exceeds
+		// its limit on open files.
 		//
 		// So defeat that check with a max_connections so large that the sum overflows. Clients get
-		// max_connections minus system_connections, so an almost equally large system_connections still
-		// gives them a sensible limit. The system port ends up unlimited.
+		// max_connections minus system_connections, so an almost equally large system_connections
+		// still gives them a sensible limit. The system port ends up unlimited.
 		all = math.MaxUint64 - reservedForFiles + 1
 		system = all - min(wanted, openFiles/4)
 	}

@@ -33,8 +33,8 @@ type Config struct {
 	// nodes, with a connection limit that clients can't exhaust. Both use TLS if there is a
 	// Certificate.
 	Listen, System string
-	// Local is the loopback address at which the agent reaches the daemon. It has no TLS, and is also
-	// where the agent sends the daemon its certificate.
+	// Local is the loopback address at which the agent reaches the daemon. It has no TLS, and is
+	// also where the agent sends the daemon its certificate.
 	Local                string
 	CA, Certificate, Key string
 	// Settings are further keys for the daemon's configuration, as a JSON object, or nil.

@@ -57,8 +57,8 @@ func (c *Config) RunAsChild(ctx context.Context, signals <-chan os.Signal, errOu
 			case !how.Signaled():
 				return failure.ExitCode(), nil
 			// The daemon was killed by a signal that we forwarded. That only happens early in its
-			// startup, before it installs its signal handler or opens any bucket, so treat it as a clean
-			// exit.
+			// startup, before it installs its signal handler or opens any bucket, so treat it as a
+			// clean exit.
 			case passedOn[how.Signal()]:
 				return 0, nil
 			default:

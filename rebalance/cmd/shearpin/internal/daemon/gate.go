@@ -129,9 +129,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 		return nil
 	}
 	// The engine writes a new gate each time it starts, so we must not combine the gate from one
-	// start with bucket states from another. The order of the steps prevents that: connect, read the
-	// gate, then query the engine. A restart in between would break the connection, and the queries
-	// would fail.
+	// start with bucket states from another. The order of the steps prevents that: connect, read
+	// the gate, then query the engine. A restart in between would break the connection, and the
+	// queries would fail.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}

@@ -69,8 +69,8 @@ type Keeper struct {
 	// connection to the daemon ends.
 	applied    [sha256.Size]byte
 	usersKnown bool
-	// The gate field caches the list of buckets that applications may not use yet. It is reset to nil
-	// after a reconnect or a change to the list, and is then read again from privilegesFile.
+	// The gate field caches the list of buckets that applications may not use yet. It is reset to
+	// nil after a reconnect or a change to the list, and is then read again from privilegesFile.
 	gate *gate
 }
 

@@ -35,8 +35,8 @@ var (
 	// matches jemalloc's messages, which are only warnings.
 	noise = regexp.MustCompile(
 		`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
-	// failure recognises errors in lines that aren't in the daemon's log format. Such lines come from
-	// the daemon before it has set up logging, or from the dynamic loader or the C library.
+	// failure recognises errors in lines that aren't in the daemon's log format. Such lines come
+	// from the daemon before it has set up logging, or from the dynamic loader or the C library.
 	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
 )
 

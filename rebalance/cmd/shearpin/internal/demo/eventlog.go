@@ -111,7 +111,8 @@ type exit struct {
 	link dcp.Replication
 	// role is [dcp.RoleConsumer] or [dcp.RoleProducer].
 	role string
-	// cause is the exit reason as a chain of wrapped errors: one message per error, outermost first.
+	// cause is the exit reason as a chain of wrapped errors: one message per error, outermost
+	// first.
 	cause []string
 	at    time.Time
 }

@@ -61,18 +61,19 @@ type observations struct {
 // expectation describes how the cluster should react when the demo injects a particular kind of
 // fault.
 type expectation struct {
-	// firstExit says which end of a replication, the producer or the consumer connection, must be the
-	// first to crash. If it is empty, no connection may crash.
+	// firstExit says which end of a replication, the producer or the consumer connection, must be
+	// the first to crash. If it is empty, no connection may crash.
 	firstExit string
-	// cause returns the phrases that identify the fault in an error. They must all appear in the exit
-	// reason of the first connection that crashed, and also in the error of the failed rebalance.
+	// cause returns the phrases that identify the fault in an error. They must all appear in the
+	// exit reason of the first connection that crashed, and also in the error of the failed
+	// rebalance.
 	cause func(r fault.Record) []string
 	// If fails is true, the fault must make the first rebalance fail. The janitor must then repair
 	// the cluster, and a second rebalance must complete.
 	fails bool
 	// restarts means that a consumer connection must restart at least once. A non-empty firstExit
-	// implies this, so restarts is only needed if the demo can't see the connection exit. If neither
-	// field is set, no connection may restart.
+	// implies this, so restarts is only needed if the demo can't see the connection exit. If
+	// neither field is set, no connection may restart.
 	restarts bool
 }
 

@@ -21,9 +21,9 @@ type Held struct {
 	Bucket   string     `json:"bucket"`
 	// Map has one chain of node names per vbucket, the active first.
 	Map vbmap.Map `json:"map"`
-	// Acked is the path of a file that lists which values a read of each document may return. It has
-	// one line per document, with the key, the last acknowledged value, and the values of any later
-	// writes that got no response. The file is removed when the demo ends.
+	// Acked is the path of a file that lists which values a read of each document may return. It
+	// has one line per document, with the key, the last acknowledged value, and the values of any
+	// later writes that got no response. The file is removed when the demo ends.
 	Acked string `json:"acked"`
 	// Control is the manager's control socket, as in shearpin status --control SOCKET; empty if the
 	// manager is not a separate process.

@@ -36,8 +36,8 @@ const (
 	resumeTimeout = 60 * time.Second
 	// pollInterval is the interval at which the demo polls for the resumed rebalance.
 	pollInterval = 20 * time.Millisecond
-	// maxFaultFraction keeps the demo from killing or freezing a process too late in a rebalance. The
-	// demo strikes once a random fraction of the moves is done, between 0 and this value. The
+	// maxFaultFraction keeps the demo from killing or freezing a process too late in a rebalance.
+	// The demo strikes once a random fraction of the moves is done, between 0 and this value. The
 	// fraction depends on the seed.
 	maxFaultFraction = 0.7
 	// stepDownTimeout is how long a manager that was replaced may take to notice that, and to exit.
@@ -49,8 +49,8 @@ type replacement struct {
 	// gap is the time from the loss of the first manager until the second manager resumed the
 	// rebalance.
 	gap time.Duration
-	// steppedDown is true if the first manager, which the demo froze and later thawed, then exited on
-	// its own.
+	// steppedDown is true if the first manager, which the demo froze and later thawed, then exited
+	// on its own.
 	steppedDown bool
 	// restarts is the number of replication restarts that the agents have counted.
 	restarts int

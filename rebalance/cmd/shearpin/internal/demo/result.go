@@ -61,9 +61,9 @@ type Fault struct {
 	VB       int    `json:"vb"`
 	Producer string `json:"producer"`
 	Consumer string `json:"consumer"`
-	// AbortMS is how many milliseconds after the fault the rebalance was reported as failed, or null
-	// if it didn't fail. The clock starts when the faulty frame is sent. For a fault that only a
-	// timeout can detect, it starts when that timeout expires.
+	// AbortMS is how many milliseconds after the fault the rebalance was reported as failed, or
+	// null if it didn't fail. The clock starts when the faulty frame is sent. For a fault that only
+	// a timeout can detect, it starts when that timeout expires.
 	AbortMS *Decimal `json:"abort_ms"`
 	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed
 	// its rebalance; null if none was lost.

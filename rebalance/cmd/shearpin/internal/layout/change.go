@@ -24,8 +24,8 @@ type Change struct {
 	// its own ID is still the one in cluster.json, so an earlier script refuses to run.
 	ID      string    `json:"id"`
 	Leaving []Leaving `json:"leaving,omitempty"`
-	// Joining names the hosts that this change adds to the cluster as nodes. Promoted names the hosts
-	// on which it starts a manager.
+	// Joining names the hosts that this change adds to the cluster as nodes. Promoted names the
+	// hosts on which it starts a manager.
 	Joining  []string `json:"joining,omitempty"`
 	Promoted []string `json:"promoted,omitempty"`
 	// IntoEtcd means that the only manager's store moves into a new etcd.

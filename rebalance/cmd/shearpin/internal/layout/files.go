@@ -56,12 +56,12 @@ func WriteFile(path string, text []byte, mode fs.FileMode) error {
 // No step needs the private keys of the old CAs. The progress of a replacement is recorded in the
 // following paths, relative to the private folder, rather than in cluster.json.
 const (
-	// Replacement is the folder that holds the state of a CA replacement. It is created by the first
-	// step, and deleted when the last step has finished on the machines.
+	// Replacement is the folder that holds the state of a CA replacement. It is created by the
+	// first step, and deleted when the last step has finished on the machines.
 	Replacement = "replacement"
-	// NextCAs holds the new CAs and their keys until the second step of a CA replacement ("switch"),
-	// which moves them into the private folder in place of the old CAs. Until then, the old CAs still
-	// issue all certificates.
+	// NextCAs holds the new CAs and their keys until the second step of a CA replacement
+	// ("switch"), which moves them into the private folder in place of the old CAs. Until then, the
+	// old CAs still issue all certificates.
 	NextCAs = Replacement + "/next"
 	// BothCAs and NewCAs are folders with CA files to install on the machines. The files in BothCAs
 	// contain the old and the new CAs, and are installed by the first step of a CA replacement
@@ -70,8 +70,8 @@ const (
 	BothCAs = Replacement + "/both"
 	NewCAs  = Replacement + "/new"
 	// Switched is a file that is written when the second step of a CA replacement ("switch") has
-	// finished on the machines. It identifies the hosts that didn't get new certificates, because the
-	// operator skipped them with --without. Each is listed by its [AgentKey].
+	// finished on the machines. It identifies the hosts that didn't get new certificates, because
+	// the operator skipped them with --without. Each is listed by its [AgentKey].
 	Switched = Replacement + "/switched"
 )
 

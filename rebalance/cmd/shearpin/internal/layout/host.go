@@ -28,8 +28,8 @@ type Host struct {
 var (
 	hostCharacters = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
 	hostLabel      = lazyRegexp(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
-	// numericLabel matches a decimal or hexadecimal number. If the last dot-separated part of a host
-	// name is such a number, as in 10.1 or 0x0a000001, ssh takes the name for an IPv4 address.
+	// numericLabel matches a decimal or hexadecimal number. If the last dot-separated part of a
+	// host name is such a number, as in 10.1 or 0x0a000001, ssh takes the name for an IPv4 address.
 	numericLabel = lazyRegexp(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
 	word         = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 )

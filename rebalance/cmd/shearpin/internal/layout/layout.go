@@ -35,24 +35,24 @@ type Cluster struct {
 	// first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
-	// BucketSettings are the first bucket's settings. They are only used when a configuration file is
-	// generated for a new manager. Releases before 0.6 ignore this field.
+	// BucketSettings are the first bucket's settings. They are only used when a configuration file
+	// is generated for a new manager. Releases before 0.6 ignore this field.
 	BucketSettings BucketSettings `json:"bucket_settings,omitzero"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`
-	// SystemPort is a separate port on the engines that is reserved for managers and replication. It
-	// is 0 if the engines have no such port.
+	// SystemPort is a separate port on the engines that is reserved for managers and replication.
+	// It is 0 if the engines have no such port.
 	SystemPort int `json:"system_port,omitempty"`
 	// Addresses maps a host's name to further addresses at which clients may reach it. Their only
 	// effect is that the host's certificates cover them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 	// AddsBack means that the generated manager configurations turn on automatic add-back of
-	// failed-over nodes. It is false for clusters that were created by an earlier release, so that a
-	// manager that is added later behaves like the existing ones.
+	// failed-over nodes. It is false for clusters that were created by an earlier release, so that
+	// a manager that is added later behaves like the existing ones.
 	AddsBack bool `json:"adds_back,omitempty"`
 	// HandsOver means that the generated manager configurations turn on handovers: a node is failed
-	// over gracefully before its engine shuts down. Like AddsBack, it is false for clusters that were
-	// created before the field existed, which was added in 0.9.
+	// over gracefully before its engine shuts down. Like AddsBack, it is false for clusters that
+	// were created before the field existed, which was added in 0.9.
 	HandsOver bool `json:"hands_over,omitempty"`
 
 	// Change is the latest change to the machines, such as retiring or replacing a host, whether or
@@ -63,8 +63,8 @@ type Cluster struct {
 	// The field stored is true if the cluster was read from an existing folder. The field
 	// unfinished is true if the script that applies Change to the machines has not run to its end.
 	stored, unfinished bool
-	// recovering is set by [Cluster.DeclareLost]. It lifts the rule in [Cluster.Alter] that only one
-	// manager's machine may be retired at a time.
+	// recovering is set by [Cluster.DeclareLost]. It lifts the rule in [Cluster.Alter] that only
+	// one manager's machine may be retired at a time.
 	recovering bool
 	// Request describes what the current command has asked for. [Cluster.Alter] and [Cluster.Add]
 	// fill it in.
@@ -79,8 +79,8 @@ type Request struct {
 	// Resumes is true if the previous [Change] was still unfinished when this command started. This
 	// command's plan then finishes that change too.
 	Resumes bool
-	// Extends is set if this command adds more work to an unfinished [Change]. It is the command line
-	// that would have finished that change without the extra work.
+	// Extends is set if this command adds more work to an unfinished [Change]. It is the command
+	// line that would have finished that change without the extra work.
 	Extends string
 	// Follows is set if this command begins a new [Change] after an earlier one has finished. It is
 	// the command line of the earlier change.
@@ -106,12 +106,12 @@ func New(managers int, daemon, bucket string) *Cluster {
 const (
 	Private     = "_private"
 	Description = "cluster.json"
-	// format is the newest version of the format of cluster.json. Version 1 lacks the fields User and
-	// SystemPort.
+	// format is the newest version of the format of cluster.json. Version 1 lacks the fields User
+	// and SystemPort.
 	//
-	// An existing file keeps its version for as long as possible, so that the release that created it
-	// can still read it. It is only upgraded when the Addresses or Change field is set, since those
-	// need version 3.
+	// An existing file keeps its version for as long as possible, so that the release that created
+	// it can still read it. It is only upgraded when the Addresses or Change field is set, since
+	// those need version 3.
 	format = 3
 )
 
@@ -199,9 +199,9 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// A missing cluster.json isn't always a loss. It is written last when a folder is created, so the
-	// command may just have been interrupted, and repeating that command must work. So only require
-	// the file if the folder has a subfolder for a host that c doesn't know.
+	// A missing cluster.json isn't always a loss. It is written last when a folder is created, so
+	// the command may just have been interrupted, and repeating that command must work. So only
+	// require the file if the folder has a subfolder for a host that c doesn't know.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {

@@ -27,9 +27,9 @@ type Recovery struct {
 	// Rekeyed means that the engines' new password and etcd's new CA have been generated in the
 	// operator's folder, so they must not be generated again.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is the number of hosts that were declared lost, which is the length of [Change].Leaving at
-	// the start of the recovery. The recovery removes their nodes from the cluster. Hosts that the
-	// operator retires later go through the normal retirement steps.
+	// Lost is the number of hosts that were declared lost, which is the length of [Change].Leaving
+	// at the start of the recovery. The recovery removes their nodes from the cluster. Hosts that
+	// the operator retires later go through the normal retirement steps.
 	Lost int `json:"lost,omitempty"`
 }
 
@@ -47,9 +47,9 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 	if c.Managers == 1 || (c.unfinished && c.Change.IntoEtcd) {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
-	// Decide whether this is a second recovery within the same unfinished change. That can happen if
-	// the first recovery has restored a leader, and then one of the new machines fails, so that etcd
-	// loses its quorum again.
+	// Decide whether this is a second recovery within the same unfinished change. That can happen
+	// if the first recovery has restored a leader, and then one of the new machines fails, so that
+	// etcd loses its quorum again.
 	again := !c.repeats(lost, hosts, 0) && Exists(dir, Private, SoleMember, Finished)
 	c.recovering = true
 	if _, err := c.Alter(dir, lost, hosts, 0); err != nil {

@@ -28,8 +28,8 @@ import (
 
 // Options say how the processes are started. The zero value works.
 type Options struct {
-	// Agents starts an agent for each node. Without agents, the managers run the replication streams
-	// themselves.
+	// Agents starts an agent for each node. Without agents, the managers run the replication
+	// streams themselves.
 	Agents bool
 	// Credentials are the login of managers and agents on the engines; nil disables authentication.
 	Credentials *kv.Credentials

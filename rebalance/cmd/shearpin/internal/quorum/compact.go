@@ -54,8 +54,9 @@ func shrink(ctx context.Context, c *clientv3.Client, report func(text string)) e
 	if err != nil {
 		return err
 	}
-	// WithCompactPhysical makes Compact wait until the member has removed the old revisions from its
-	// database file. It waits even if it then returns ErrCompacted, so that error can be ignored.
+	// WithCompactPhysical makes Compact wait until the member has removed the old revisions from
+	// its database file. It waits even if it then returns ErrCompacted, so that error can be
+	// ignored.
 	if _, err := c.Compact(ctx, before.Header.Revision, clientv3.WithCompactPhysical()); err != nil &&
 		!errors.Is(err, rpctypes.ErrCompacted) {
 		return err

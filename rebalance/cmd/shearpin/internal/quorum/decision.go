@@ -57,8 +57,8 @@ func Join(url string, hasData bool) Goal {
 		case own.Works:
 			return Step{}, fmt.Errorf("%s works, but its data is not on this machine", url)
 		}
-		// The member has run before, but has lost its data, including its record of its Raft votes. It
-		// must not rejoin under the same ID, so remove it first.
+		// The member has run before, but has lost its data, including its record of its Raft votes.
+		// It must not rejoin under the same ID, so remove it first.
 		return Remove([]string{url}, true)(members)
 	}
 }

@@ -36,7 +36,8 @@ type Bucket struct {
 	vbuckets int
 	best     map[uint16]bestCopy
 	// unloaded names the surviving nodes whose engines haven't loaded this bucket, and so can't say
-	// which vbuckets they have. For those nodes, the forecast relies on the vbucket map in the store.
+	// which vbuckets they have. For those nodes, the forecast relies on the vbucket map in the
+	// store.
 	unloaded []string
 }
 
@@ -131,8 +132,8 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return nil, err
 		}
-		// If the engine and the store disagree on the number of vbuckets, the store is out of date: the
-		// engine has a newer bucket of this name. Use the engine's number.
+		// If the engine and the store disagree on the number of vbuckets, the store is out of date:
+		// the engine has a newer bucket of this name. Use the engine's number.
 		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}

@@ -35,8 +35,8 @@ var mostUrgentFirst = []Level{Critical, Warning, Note}
 type Finding struct {
 	Level Level  `json:"level"`
 	Text  string `json:"text"`
-	// Cause is the chain of wrapped errors behind the finding, outermost first. Details is a list to
-	// show below Text.
+	// Cause is the chain of wrapped errors behind the finding, outermost first. Details is a list
+	// to show below Text.
 	Cause   []string `json:"cause,omitempty"`
 	Details []string `json:"details,omitempty"`
 	// Example is one of the affected vbuckets. The operator can learn what to do by asking the
@@ -44,8 +44,8 @@ type Finding struct {
 	Example *VBucket `json:"example,omitempty"`
 
 	// vbuckets and condition are only set for a finding such as "orders: 12 vbuckets without an
-	// active", where they are 12 and "without an active". They allow the findings of several buckets
-	// with the same condition to be merged.
+	// active", where they are 12 and "without an active". They allow the findings of several
+	// buckets with the same condition to be merged.
 	vbuckets  int
 	condition string
 }
@@ -310,10 +310,10 @@ func (r *Report) rebalance(s cluster.Status) {
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// If the last rebalance failed before it had removed its nodes, the recommended command must name
-	// those nodes again, or the new rebalance would move vbuckets back to them. Skip this if the last
-	// report is about a graceful failover. Its nodes can only be active members because an operator
-	// has added them back, so they are meant to stay.
+	// If the last rebalance failed before it had removed its nodes, the recommended command must
+	// name those nodes again, or the new rebalance would move vbuckets back to them. Skip this if
+	// the last report is about a graceful failover. Its nodes can only be active members because an
+	// operator has added them back, so they are meant to stay.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

@@ -134,8 +134,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	// Do a dry run of retiring the nodes, so that the plan fails early if the manager would refuse.
 	// Skip the dry run in two cases:
 	//
-	//   - This is not the first attempt at the change, so the retired nodes' names may already belong
-	//     to their replacements.
+	//   - This is not the first attempt at the change, so the retired nodes' names may already
+	//     belong to their replacements.
 	//   - The machine runs release 0.6, which has no --check flag.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
@@ -143,8 +143,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 			onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
-	// A recovery requires that the lost machines stay down. [Planner.ForecastPlan] has checked that,
-	// but possibly long ago, so check again.
+	// A recovery requires that the lost machines stay down. [Planner.ForecastPlan] has checked
+	// that, but possibly long ago, so check again.
 	if pl.IsRecovering() {
 		pl.requireGone(p, Condition{Command: pl.untouchedCondition().Command})
 	}
@@ -266,8 +266,8 @@ func (pl Planner) moveOnlyManager(p *Plan) {
 		}
 	}
 	// Start the manager on the new host. If no store has arrived there, fail and point the operator
-	// to the runbook. But first wait for that host's engine, which may still be starting, because the
-	// runbook's commands need it.
+	// to the runbook. But first wait for that host's engine, which may still be starting, because
+	// the runbook's commands need it.
 	start := on(successor, hasStore, `|| { await_engine || true; fail "`+successor.Address,
 		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; }; start shearpin`)
 	p.add("Move the only manager and its store to "+successor.Name, locally(append(parts, start.shell())...))

@@ -69,8 +69,8 @@ func (pl Planner) recoverFirst(p *Plan) {
 		return
 	}
 	manager, old := pl.Hosts[0], oldEtcd(pl.Change.Recovery)
-	// The store must only be recovered once, even if the plan is run again. Recovering it fails over
-	// the lost nodes by name, and on a later run those names may belong to their replacements.
+	// The store must only be recovered once, even if the plan is run again. Recovering it fails
+	// over the lost nodes by name, and on a later run those names may belong to their replacements.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
 		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+

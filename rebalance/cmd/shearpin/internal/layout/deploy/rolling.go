@@ -34,18 +34,18 @@ type Rolling struct {
 	Abandon bool
 
 	// Program is the path of the shearpin executable on the operator's machine. The plan runs it to
-	// talk to the managers, because the executables on the cluster's machines may be from an earlier
-	// release.
+	// talk to the managers, because the executables on the cluster's machines may be from an
+	// earlier release.
 	Program string
 	// Timeout limits each wait for the cluster or a machine. AddBackTimeout limits the wait for a
-	// restarted engine before its node is added back. That wait is extended for as long as the engine
-	// makes progress in loading its data.
+	// restarted engine before its node is added back. That wait is extended for as long as the
+	// engine makes progress in loading its data.
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles these
-	// hosts first, because it would wait for their problems to go away before touching any other
-	// host.
+	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles
+	// these hosts first, because it would wait for their problems to go away before touching any
+	// other host.
 	Ailing []string
 	// Marks are the names of the marker files in the [layout.Progress] folder, as fetched by
 	// [Planner.ProgressPlan].
@@ -209,9 +209,9 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	// restart is over. Skip both after a forced upgrade, because the new release may be unable to
 	// read the store, and then no manager can lead.
 	if !r.Force {
-		// The status may report problems that keep newly started clients from using the cluster. Don't
-		// wait for those to go away. If the restart or upgrade hasn't cured them, the plan would never
-		// finish.
+		// The status may report problems that keep newly started clients from using the cluster.
+		// Don't wait for those to go away. If the restart or upgrade hasn't cured them, the plan
+		// would never finish.
 		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
 	}
@@ -284,9 +284,9 @@ func (r *roller) upgrade(h layout.Host) {
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
 		// The wait normally also lasts until no problem keeps newly started clients from using the
-		// cluster. Drop that requirement if nodes already had problems before the upgrade, because the
-		// upgrade may be a rollback of the faulty release that causes them. This is safe for clients,
-		// since an upgrade restarts no engine.
+		// cluster. Drop that requirement if nodes already had problems before the upgrade, because
+		// the upgrade may be a rollback of the faulty release that causes them. This is safe for
+		// clients, since an upgrade restarts no engine.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}

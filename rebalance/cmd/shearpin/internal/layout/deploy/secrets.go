@@ -20,8 +20,8 @@ func (pl Planner) SecretsPlan() *Plan {
 		p.check("Check the configuration of "+h.Name, on(h, "require_node; check_password"))
 	}
 	// Later steps send commands to the leader from one of the managers' machines, so pick one whose
-	// token works. After an interrupted run, some machines may have the new token and others the old
-	// one.
+	// token works. After an interrupted run, some machines may have the new token and others the
+	// old one.
 	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", pl.ManagerHosts())
 	pl.requireNodes(p)
 	p.awaitAgents()

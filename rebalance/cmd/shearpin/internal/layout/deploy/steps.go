@@ -184,8 +184,8 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 	}
 	// If hosts are joining an existing cluster, require that the machine of one of its managers
 	// responds. Otherwise the earlier check that the operator's folder is up to date could be
-	// meaningless. That check passes if any machine responds, even a new one that knows nothing about
-	// the cluster.
+	// meaningless. That check passes if any machine responds, even a new one that knows nothing
+	// about the cluster.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

@@ -30,9 +30,9 @@ const (
 	// command restores it, to undo the edits. If the command is killed, the next command does that.
 	BeforeCommand Snapshot = "command.tar"
 	// BeforeScripts is the snapshot that "shearpin machines cancel" restores; nothing else does. It
-	// is kept when a command prints its script instead of running it, and shows the folder as it was
-	// before that command. Printing more scripts doesn't replace it. It is deleted when one of the
-	// scripts begins to change machines.
+	// is kept when a command prints its script instead of running it, and shows the folder as it
+	// was before that command. Printing more scripts doesn't replace it. It is deleted when one of
+	// the scripts begins to change machines.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
