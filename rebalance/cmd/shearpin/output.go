@@ -35,8 +35,8 @@ func (o *checkedOutput) Write(text []byte) (n int, err error) {
 	return n, o.err
 }
 
-// checked returns streams whose standard output remembers its errors. A terminal stays as it is,
-// because progress bars have to recognise it, and it has no disk to fill.
+// checked wraps standard output in a [checkedOutput], so that a failed write is noticed, as on a
+// full disk. A terminal isn't wrapped, because progress bars have to recognise it.
 func (s streams) checked() streams {
 	if !isTerminal(s.out) {
 		s.out = &checkedOutput{to: s.out}

@@ -154,9 +154,11 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// Only critical findings about the managers make the cluster unhealthy. Warnings don't,
-			// because a rolling upgrade waits for a healthy cluster while one manager is down. But
-			// until the leader has checked etcd for the first time, keep waiting on any finding.
+			// Only critical findings make the cluster unhealthy. One manager being down is just a
+			// warning, and mustn't hold up a rolling upgrade.
+			//
+			// An empty Etcd means that the leader hasn't checked etcd yet. Until it has, every
+			// finding counts.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -181,10 +183,9 @@ func (c *waitCommand) poll(
 		}
 	}
 	if c.Settled {
-		// During a rolling restart, don't wait for the next node's disk if that has stalled. The
-		// changes that are only in the node's memory are safe as long as it moves its vbuckets to
-		// other nodes before it restarts. A restart that doesn't move them also uses --healthy,
-		// which does wait for the disk.
+		// Ignore a stalled disk on the node that restarts next. Its unpersisted changes are safe if
+		// its vbuckets move to other nodes first. If they won't be moved, the rolling restart adds
+		// --healthy, which does wait for the disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {
@@ -193,9 +194,9 @@ func (c *waitCommand) poll(
 	return status, append(missing, unservedBuckets(status, c.Buckets)...), nil
 }
 
-// Package rebalance decides whether the cluster is healthy, balanced or settled. The functions
-// below add the checks that it can't make: whether the other managers are working, and whether the
-// configured buckets exist.
+// The functions below build on the conditions of package rebalance, such as [rebalance.Healthy].
+// They add two checks that the library can't make: whether the other managers are working, and
+// whether the configured buckets exist.
 
 // whyUnsettled returns the reasons why it is not yet safe to take a machine out of service.
 func whyUnsettled(status client.Status) []string {

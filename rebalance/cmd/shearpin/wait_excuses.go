@@ -74,21 +74,19 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 	return full
 }
 
-// forTurn prepares the status for deciding whether a rolling restart or upgrade may go on to the
-// given node. From ClientProblems, the reasons why new clients can't use the cluster, it removes
-// those that shouldn't hold the node up:
-//   - The node's own problems, because restarting it may cure them.
-//   - Problems of the same kind on other nodes, as when a machine asks for permission to reboot.
-//     Bad certificates on other engines are kept, though: see [checkCertificates].
-//   - Problems of the management port, which have nothing to do with the node.
+// forTurn removes from status.ClientProblems the problems that shouldn't keep a rolling restart or
+// upgrade from going on to the given node.
 //
-// All other problems remain. So if restarting one node locks clients out of it, the rolling restart
-// doesn't go on to the next.
+// The other problems remain, so that if restarting one node locks clients out of it, the next node
+// isn't restarted.
 func forTurn(status client.Status, node string) client.Status {
 	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
 	all := status.ClientProblems
 	status.ClientProblems = slices.DeleteFunc(slices.Clone(all), func(p rebalance.HealthProblem) bool {
 		isShared := slices.ContainsFunc(all, func(own rebalance.HealthProblem) bool { return isOwn(own) && own.Kind == p.Kind })
+		// The management port has nothing to do with the node, and a restart may cure the node's
+		// own problems. If other nodes have the same kind of problem, they mustn't all wait for
+		// each other, unless it is a bad certificate: see checkCertificates.
 		return p.IsManagement || isOwn(p) || (isShared && p.Kind != rebalance.ProblemCertificate)
 	})
 	return status
@@ -133,12 +131,7 @@ func notPersisting(status client.Status) (nodes []string) {
 }
 
 // checkCertificates refuses a rolling restart or upgrade while an engine has a bad certificate.
-// Replication verifies that certificate whenever it connects, and restarting any engine or agent
-// makes it reconnect. Replication would therefore stop.
-//
-// It allows the restart if only one engine is affected, and the restart reboots each machine or
-// runs a command of the operator's on it. The affected node then goes first, and the reboot or
-// command may fix its certificate.
+// Replication would stop, because a restart makes it reconnect and verify that certificate.
 func checkCertificates(status client.Status, work deploy.Rolling) error {
 	var nodes []string
 	for _, p := range status.ClientProblems {
@@ -146,6 +139,8 @@ func checkCertificates(status client.Status, work deploy.Rolling) error {
 			nodes = lists.Union(nodes, p.Nodes)
 		}
 	}
+	// A reboot or the operator's command may fix the certificate. That only helps if a single node
+	// is affected, which then goes first.
 	mayCure := len(nodes) == 1 && (work.Command != "" || work.Reboot)
 	if len(nodes) == 0 || mayCure || len(status.Members) == 1 {
 		return nil

@@ -41,8 +41,8 @@ func NeededNodesDown(nodes []string, losses string) Advice {
 	return Advice{Text: fmt.Sprintf("Start %s: %s", And(nodes), losses)}
 }
 
-// NeededNodesLost is the alternative to [NeededNodesDown], for when those nodes can't be started
-// again. The command that it recommends changes nothing.
+// NeededNodesLost is the advice for nodes that can't be started again, but may have the only copy
+// of some data. It recommends checking what a failover would lose. See also [NeededNodesDown].
 func NeededNodesLost(nodes []string) Advice {
 	return Advice{
 		"If you have to go on without " + And(nodes) + ", check what may be lost. To accept the loss, repeat the command without --check",
@@ -90,7 +90,8 @@ func NodesDownWatched(nodes []string) Advice {
 	}
 }
 
-// Refused is for nodes that were not failed over automatically, because data might be lost.
+// Refused returns the advice for nodes that were not failed over automatically because a failover
+// might lose data.
 func Refused(nodes []string) Advice {
 	return Advice{"Start " + And(nodes) + ". If you can't, find out what a failover would lose", failover(nodes) + " --check"}
 }
@@ -112,7 +113,8 @@ func Healed(nodes []string) Advice {
 	}
 }
 
-// Awaited is for nodes that will be added back automatically once they are healthy.
+// Awaited returns the advice for failed-over nodes that the manager will add back automatically
+// once they are healthy.
 func Awaited(nodes []string) Advice {
 	return Advice{Text: "Start or repair " + And(nodes) + ". The rest happens automatically"}
 }
@@ -144,14 +146,15 @@ func Diverged(node string) Advice {
 	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}
 }
 
-// Saved is for the changes of diverged copies that were saved in a folder.
+// Saved advises how to view the changes that were saved to the given folder from diverged vbucket
+// copies.
 func Saved(folder string) Advice {
 	return Advice{"To see the saved changes, run this on that machine", command("backup show", folder)}
 }
 
-// DivergedHasMore advises promoting a node's diverged copies, instead of discarding them as
-// [Diverged] does. It is offered if that would lose less for some vbucket: the copy has more
-// changes of its own than the current active has.
+// DivergedHasMore advises promoting a node's diverged vbucket copies rather than discarding them.
+// Callers offer this advice if, since they diverged, one of the copies has received more changes
+// than its active.
 func DivergedHasMore(bucket, node string) Advice {
 	return Advice{
 		"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation",
@@ -183,8 +186,8 @@ func GiveUp(failedOver string) Advice {
 	}
 }
 
-// LostReturned is for vbuckets that have no data left, if nodes that may still have that data have
-// been added back.
+// LostReturned advises a rebalance to recover lost vbuckets. It applies once the failed-over nodes
+// that may still hold their data have been added back.
 func LostReturned() Advice {
 	return Advice{
 		"Recover the lost vbuckets from the nodes that were added back; any that are not found are recreated empty", command("rebalance"),
@@ -194,7 +197,8 @@ func LostReturned() Advice {
 // LostForGood is for a vbucket whose data cannot be on any node.
 func LostForGood() Advice { return Advice{"Recreate the vbucket, empty", command("rebalance")} }
 
-// Emptied is for vbuckets that were recreated empty. ranges lists all of them.
+// Emptied advises restoring from a backup the vbuckets that were recreated empty after a data loss.
+// The vbuckets are given as ranges of IDs, such as "0-15".
 func Emptied(bucket string, ranges []string) Advice {
 	return Advice{
 		"Restore their documents from the last backup before the loss; this overwrites and deletes nothing",
@@ -229,7 +233,7 @@ func OtherDirectory(bucket string) Advice {
 	}
 }
 
-// Wrong is the advice for a problem that needs no action, because the janitor will repair it.
+// Wrong returns the advice for a problem that the janitor will repair without the operator's help.
 func Wrong() Advice {
 	return Advice{"The janitor will repair this automatically. To run it now", command("janitor")}
 }
@@ -260,18 +264,15 @@ func UnfinishedReplacement() Advice {
 	}
 }
 
-// UnfinishedRestart advises continuing a rolling restart by repeating its command, with the flags
-// that it was started with. The first argument is the node that the restart has taken out of
-// service, or "".
-//
-// If the flags include --run, the full command isn't known here, because only the machines store
-// the value of --run. The advice is then to run "machines restart" without flags, which fetches
-// that value and prints the full command.
+// UnfinishedRestart advises continuing a rolling restart by repeating its command with the original
+// flags. The parameter out names the node that the restart has taken out of service, if any.
 func UnfinishedRestart(out string, flags ...string) Advice {
 	text := "A rolling restart is unfinished"
 	if out != "" {
 		text += ", and has taken " + out + " out"
 	}
+	// The flag --run takes a shell command, which only the machines have stored. Without flags,
+	// "machines restart" fetches it from them, and prints the full command line.
 	if slices.Contains(flags, "--run") {
 		text += ". It uses --run; if it was interrupted, this shows the command that continues it"
 		return Advice{text, command("machines restart")}
@@ -303,12 +304,13 @@ func TooFewNodes(failedOver []string) Advice {
 
 // Rebalances.
 
-// NotBalanced is for vbuckets that a rebalance may move.
+// NotBalanced returns the advice for a cluster that isn't balanced: preview a rebalance, and then
+// start it.
 func NotBalanced() []Advice {
 	return []Advice{{"See what it would move", command("plan")}, {"Start it", command("rebalance")}}
 }
 
-// Moving is for a vbucket whose move can still be aborted.
+// Moving advises how to abort the move of one vbucket without stopping the rebalance.
 func Moving(bucket string, vb uint16) Advice {
 	return Advice{"To skip this vbucket and let the other moves continue", command("abort-move", bucket, fmt.Sprint(vb))}
 }
@@ -319,9 +321,9 @@ func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} 
 // Unfinished is for a rebalance that ended early.
 func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
 
-// Leaving advises repeating a rebalance that failed before it had removed the given nodes. The
-// command lists them with --remove, or, if the second argument isn't nil, lists the nodes that stay
-// with --keep. If no buckets are given, it covers all buckets.
+// Leaving advises repeating a rebalance that failed before it had removed the given nodes. If keep
+// isn't nil, the suggested command uses --keep instead of --remove. An empty list of buckets means
+// all buckets.
 func Leaving(nodes, keep, buckets []string) Advice {
 	args := []string{"--remove", strings.Join(nodes, ",")}
 	if keep != nil {
@@ -333,12 +335,12 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
-// FullDiskHandover is the advice for a node that can't ask for its actives to be moved away before
-// it stops, because its disk is too full to record the request. It recommends a graceful failover
-// instead.
+// FullDiskHandover advises a graceful failover for a node that is about to stop and has a full
+// disk. A node normally asks for its actives to be moved away by writing a file, which a full disk
+// prevents.
 //
-// The advice is printed on the node's own machine, which may have no access to the managers, so it
-// also says where to run the command.
+// The text also says where to run the command, because the node's own machine may have no access to
+// the managers.
 func FullDiskHandover(node string) Advice {
 	return Advice{
 		"Once all other machines are up, take the node out. Enter this where you manage the cluster, beside the folder that init wrote",
@@ -374,15 +376,16 @@ func NotEmptied(node string) Advice {
 	return Advice{"To move that data too", command("rebalance", "--remove", node)}
 }
 
-// A manager whose store is outdated or lost.
+// The following advice is for a manager whose store is outdated or lost.
 
 // StoreOlder is for a bucket whose nodes have newer state than the store.
 func StoreOlder(bucket string) Advice {
 	return Advice{"Recover the newest map from the nodes", command("buckets adopt", bucket)}
 }
 
-// StoreUnconfirmed is for a bucket whose newest map may be on nodes that do not answer and cannot
-// be started.
+// StoreUnconfirmed returns the advice for a bucket whose stored map can't be confirmed as the
+// newest, because the given nodes don't answer. It recommends going on without them if they are
+// gone for good.
 func StoreUnconfirmed(bucket string, nodes []string) Advice {
 	return Advice{"Or continue without those nodes, if they are gone for good", command("buckets adopt",
 		bucket, "--without", strings.Join(nodes, ","))}
@@ -412,7 +415,8 @@ func NodeTaken() Advice {
 	return Advice{"If this manager has lost its store, recover the maps from the nodes", command("buckets adopt") + " BUCKET"}
 }
 
-// BucketTaken is for a new bucket that already exists on a node.
+// BucketTaken returns the advice for a bucket that can't be created because a node already has a
+// bucket of that name.
 func BucketTaken(bucket string) Advice {
 	return Advice{"If this manager has lost its store, recover the map from the nodes", command("buckets adopt", bucket, "--standalone")}
 }
@@ -434,8 +438,8 @@ func UnknownAddr(addr string) Advice {
 	return Advice{"Add the node to the configuration, or run", command("nodes add") + " NAME=" + Word(addr)}
 }
 
-// NotMember is for a node that is only in the configuration. group, agent and external may be
-// empty, and systemPort 0.
+// NotMember returns the advice for a node that is listed in the configuration but isn't a member of
+// the cluster. Only the name and address are required; the other arguments may be zero.
 func NotMember(name, addr, group, agent, external string, systemPort int) Advice {
 	if group != "" {
 		addr += "," + group
@@ -462,7 +466,8 @@ func SettingDiffers(kind, name, key, configured string) Advice {
 	}
 }
 
-// KeepQuota is for an engine whose data only fits into a higher quota than the stored one.
+// KeepQuota returns the advice for an engine that runs with a higher quota than the bucket's
+// settings specify, and has too much data for the quota to be lowered.
 func KeepQuota(bucket string, bytes uint64) Advice {
 	return Advice{
 		"Delete documents, or keep the higher quota before the engine restarts",
@@ -502,7 +507,7 @@ func PartlyFailedOver(node string) Advice {
 	}
 }
 
-// Added is for a node that has just become a member.
+// Added advises a rebalance, to move vbuckets to a node that has just joined the cluster.
 func Added() Advice { return Advice{"Move vbuckets to it", command("rebalance")} }
 
 // TwoNames is for a KV engine that is a member under several names. spare is a name
@@ -535,7 +540,8 @@ func ScriptNotRun(folder string) Advice {
 	}
 }
 
-// OutdatedFolder is for a folder that doesn't list the leader.
+// OutdatedFolder advises updating the folder that "shearpin init" wrote, when its list of the
+// managers' addresses is out of date.
 func OutdatedFolder(folder string) Advice {
 	return Advice{"The managers have changed since this folder was written. Update it", command("machines update --folder", folder)}
 }
@@ -564,8 +570,8 @@ func MachineLost(node string) Advice {
 	}
 }
 
-// MajorityLost is for an etcd without a quorum. names are the machines that are gone, or
-// placeholders.
+// MajorityLost advises how to recover when etcd has lost its quorum. The arguments name the lost
+// machines; pass "NAME" for one whose name is unknown.
 func MajorityLost(names ...string) Advice {
 	return Advice{
 		"If two of the three managers' machines are lost for good, recover from the third; this shows the loss, and asks first",
@@ -573,7 +579,8 @@ func MajorityLost(names ...string) Advice {
 	}
 }
 
-// TooFewManagers is for an etcd with two members, which stops if either is lost.
+// TooFewManagers advises adding a third manager. Each manager's machine runs one etcd member, and
+// with only two members, losing either one stops etcd.
 func TooFewManagers() Advice {
 	return Advice{"Add a third manager. For a cluster that init made", command("machines add") + " NAME=ADDRESS"}
 }

@@ -1,6 +1,7 @@
 package advice
 
-// Clients that can't connect, and writes that don't reach the disk.
+// This file has the advice for clients that can't connect, and for writes that don't reach the
+// disk.
 
 // NoClientConnections is for engines whose client ports refuse or close new connections.
 func NoClientConnections(nodes []string) Advice {
@@ -9,7 +10,8 @@ func NoClientConnections(nodes []string) Advice {
 		"After a change there, reload the agent"}
 }
 
-// BadCertificates is for engines or a management port whose certificates clients can't accept.
+// BadCertificates returns the advice for when clients can't accept the certificate of an engine or
+// of the management port.
 func BadCertificates() Advice {
 	return Advice{
 		"Replace the certificates, including an issuer that has expired. If init has made them, renew them, " +

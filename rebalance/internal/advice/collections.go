@@ -27,9 +27,9 @@ func DropConflictingCollection(bucket, version, other string) Advice {
 	}
 }
 
-// DropBothCollections is the advice for two collections that have different names, but were given
-// the same ID on different nodes. Both must be deleted. The advice only deletes the one that is
-// passed in, so callers offer it once for each.
+// DropBothCollections returns the advice for two collections that were given the same ID on
+// different nodes, and must both be deleted. The parameter version identifies one of the two, so
+// callers offer the advice once for each.
 func DropBothCollections(bucket, version string) Advice {
 	return Advice{
 		"Neither version can stay, because an engine can't safely reuse an ID. Delete " + version + " with its documents",
@@ -37,7 +37,8 @@ func DropBothCollections(bucket, version string) Advice {
 	}
 }
 
-// DropOrphanedCollection is for a collection whose scope was deleted on other servers.
+// DropOrphanedCollection advises deleting a collection that exists on some nodes, while other nodes
+// have deleted its scope.
 func DropOrphanedCollection(bucket, version string) Advice {
 	return Advice{
 		"The collection can't stay, because an engine can't safely get a deleted scope back. Delete " + version + " with its documents",

@@ -43,9 +43,9 @@ func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 	return Advice{"Rebuild the other copies from " + node + ", which can read all documents", keep}
 }
 
-// GiveUpCopy is the advice for vbuckets whose only correct copy may be on the given node, which is
-// no longer in their chains. It recommends keeping one of the copies in the chain instead, although
-// that may lose data.
+// GiveUpCopy returns the advice for vbuckets whose only correct copy may be on a node that has left
+// their chains. It recommends giving up that copy and using one from within the chain, which may
+// lose data.
 func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
 		outside + " may have the right copy, but has left the chain. Start it if it is down, so that its copy is saved. " +

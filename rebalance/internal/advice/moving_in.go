@@ -53,7 +53,8 @@ var alternatives = []struct {
 	{regexp.MustCompile(`^/settings/autoFailover`), "shearpin auto-failover"},
 }
 
-// UnsupportedRoute is for a request that only ns_server would answer.
+// UnsupportedRoute returns a hint for the error response to a REST path that only ns_server
+// implements. The hint names the shearpin commands to use instead.
 func UnsupportedRoute(path string) string {
 	for _, a := range alternatives {
 		if a.path.MatchString(path) {

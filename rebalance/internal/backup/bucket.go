@@ -29,7 +29,8 @@ const workers = 4
 type Access struct {
 	// Nodes specifies the bucket, the seed nodes and the credentials.
 	Nodes *route.Options
-	// Timeout is how long one step may keep failing, for example while a vbucket has no active.
+	// Timeout is how long a failing request to the bucket is retried, for example while a vbucket
+	// has no active.
 	Timeout time.Duration
 	// Rate limits the documents that are transferred, in bytes per second; 0 means no limit.
 	Rate int64

@@ -37,19 +37,21 @@ type catchUp struct {
 	checkpoint
 
 	progress Progress
-	// backups lists the backups of the source bucket, up to the chosen one. history has the scopes
-	// and collections of each of those backups.
+	// backups lists the backups of the original bucket, up to and including the one being restored.
+	// history[i] has the scopes and collections of backups[i].
 	backups []entry
 	history []layout
-	// target holds the changes that were last read from the bucket that is being caught up.
+	// target holds the target bucket's recent changes, which [catchUp.readTarget] fetches so that
+	// they can be checked for client writes.
 	target reading
 	// hasWritten means that all changes have been written to the bucket, and it only remains to
 	// verify them.
 	hasWritten bool
 }
 
-// reading holds the changes that a catch-up has streamed from its target bucket in order to check
-// them. They are stored as a temporary backup.
+// reading holds the recent changes of the bucket that a [catchUp] restores into, stored as a
+// temporary backup. Comparing them with the real backups reveals whether a client has written to
+// the bucket.
 type reading struct {
 	entry
 	layout
@@ -101,7 +103,7 @@ func (r *restoration) catchUp(ctx context.Context, from Source, progress Progres
 
 func (c *catchUp) path(name string) string { return filepath.Join(c.source.Folder, name) }
 
-// choose selects the backup to catch up with.
+// choose selects the backup to restore, and lists the earlier backups of the same bucket.
 func (c *catchUp) choose(from Source) error {
 	c.source = &source{Source: from}
 	s := c.source
@@ -257,9 +259,8 @@ func (c *catchUp) begin(ctx context.Context, drops []string) error {
 	return c.save()
 }
 
-// finish verifies the catch-up after it has written its changes. It streams the target bucket's
-// recent changes, and checks that they are exactly those that were written. It then records in the
-// checkpoint that the bucket equals the chosen backup.
+// finish verifies that the target bucket's recent changes are exactly those that the [catchUp] has
+// written. It then records in the [checkpoint] file that the backup has been applied.
 func (c *catchUp) finish(ctx context.Context) error {
 	c.hasWritten = true
 	if err := c.readTarget(ctx); err != nil {
@@ -281,9 +282,10 @@ func (c *catchUp) finish(ctx context.Context) error {
 	return c.save()
 }
 
-// readTarget streams the changes of the target bucket, from the checkpoint's positions on, into
-// temporary files. If this process is killed, the next process that locks the backup folder deletes
-// those files.
+// readTarget streams the target bucket's changes since c.Positions into temporary files, so that
+// they can be checked for client writes.
+//
+// If this process is killed, the next one to lock the backup folder deletes the files.
 func (c *catchUp) readTarget(ctx context.Context) (err error) {
 	x := &index{Started: time.Now().UTC()}
 	for _, p := range c.Positions {
@@ -324,8 +326,8 @@ func (c *catchUp) requireEqual(ctx context.Context, how comparison, backup side)
 	return result.verdict(ctx)
 }
 
-// save writes the checkpoint file. The checkpoint marks all changes that were last read from the
-// target bucket as checked, so the caller must have checked them.
+// save writes the [checkpoint] file, advancing its positions past the changes in c.target. The
+// caller must have verified that no client made any of those changes.
 func (c *catchUp) save() error {
 	c.Checked = c.target.index.Started
 	c.TombstoneEdit = c.bucket.tombstoneEdit

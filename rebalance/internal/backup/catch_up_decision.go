@@ -10,22 +10,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// checkpoint is the state that one catch-up leaves for the next: which backup the target bucket
-// equals, and how far the bucket has been checked for writes by clients. Its JSON is part of the
-// file format.
+// checkpoint is the state that one incremental restore ([catchUp]) saves for the next. It records
+// which backup the target bucket matches, and up to which seqnos the bucket is known to be free of
+// client writes. Its JSON is part of the file format.
 type checkpoint struct {
 	// UUID identifies the target bucket. Positions says how far each of its vbuckets has been
 	// checked for writes by clients. Checked is when the last check began.
 	UUID      string     `json:"uuid"`
 	Positions []position `json:"positions"`
 	Checked   time.Time  `json:"checked"`
-	// TombstoneEdit is a token that changes whenever somebody edits how long the target bucket
-	// keeps tombstones. This is its value at the last check.
+	// TombstoneEdit identifies the latest edit of the target bucket's tombstone purge age, as of
+	// the time Checked. A later edit makes the checkpoint unusable.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
-	// Applied is the number of the last backup that the target bucket was verified to equal.
+	// Applied is the number of the last backup that was fully restored and verified.
 	//
-	// Begun and ID are the number and ID of the backup that the latest catch-up set out to apply.
-	// Begun is higher than Applied until that catch-up has finished.
+	// Begun is the number of the backup whose restore was started most recently, and ID is that
+	// backup's ID. Begun is higher than Applied until the restore finishes.
 	Applied int    `json:"applied"`
 	Begun   int    `json:"begun"`
 	ID      string `json:"id"`
@@ -142,16 +142,16 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 	return drops, nil
 }
 
-// comparison selects the rules for comparing a bucket with its backups. The rules say when a
-// version of a document that only one of the two has counts as a difference.
+// comparison selects the rules for comparing a bucket with its backups. If a document version is
+// found on one side only, the rules decide whether to report a difference.
 type comparison uint8
 
 const (
 	// wholeBucket compares all documents in a bucket with all documents in a backup.
 	wholeBucket comparison = iota
-	// allWritten and someWritten compare a bucket's recent changes with the changes that a catch-up
-	// has to write to it. allWritten requires the bucket to have all of them. someWritten is for a
-	// catch-up that hasn't finished, so it allows some to be missing.
+	// allWritten compares a bucket's recent changes with the changes that a [catchUp] is meant to
+	// write, and requires all of those to be present. someWritten allows some to be missing, as
+	// after an interrupted restore.
 	allWritten
 	someWritten
 )

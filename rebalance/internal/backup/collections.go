@@ -37,7 +37,9 @@ type destination struct {
 // prepareCollections prepares the bucket's collections to receive the documents.
 func (r *restoration) prepareCollections(ctx context.Context) (err error) {
 	var exceeded map[uint32]int64
-	if r.maxTTL == 0 { // otherwise a collection without its limit would get the bucket's, which may be lower
+	// Leave out a collection's maxTTL for now if it would shorten the expiry of restored documents.
+	// Don't do so if the bucket has a maxTTL, which would apply instead, and may be lower.
+	if r.maxTTL == 0 {
 		if exceeded, err = r.source.exceededLimits(ctx); err != nil {
 			return err
 		}

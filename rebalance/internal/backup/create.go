@@ -36,16 +36,14 @@ type Schedule struct {
 	// which needs to know which backups are intact.
 	Quick bool
 	// InConflict allows backing up a bucket whose nodes disagree about its collections. The backup
-	// then gathers the collections from each vbucket, and saves those that conflict under different
-	// names. This requires permission to read statistics.
+	// then gathers the collections from each vbucket, and renames conflicting ones so that all are
+	// saved. This requires permission to read statistics.
 	InConflict bool
-	// Emptied protects the backups that are needed to recover from a data loss. It returns the
-	// vbuckets of the given bucket that have lost all their documents, for as long as the loss
-	// hasn't been acknowledged. The backups that contain those documents are never deleted,
-	// regardless of Keep.
+	// Emptied returns the bucket's vbuckets that were recreated empty after a data loss, until an
+	// operator acknowledges the loss. Backups that hold the lost documents are never deleted,
+	// regardless of Keep. A nil Emptied means that there are no losses.
 	//
-	// If Emptied can't tell, it returns false, and every vbucket that was recreated is assumed to
-	// have suffered such a loss. If Emptied is nil, none is.
+	// If known is false, every vbucket that has been recreated is assumed to have lost data.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
@@ -65,8 +63,10 @@ type Created struct {
 	// with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
 	// Spared lists the old backups that were due for deletion, but were kept because they contain
-	// documents that the bucket has lost. LossUnknown means that they were only kept as a
-	// precaution: no manager could confirm a loss, and the bucket may just have been flushed.
+	// documents that the bucket has lost.
+	//
+	// LossUnknown means that they were kept as a precaution: some vbuckets have been recreated, and
+	// no manager could say whether the cause was a data loss or a flush.
 	Spared      []int `json:"spared,omitempty"`
 	LossUnknown bool  `json:"loss_unknown,omitempty"`
 	// Warnings exist since 0.9.
@@ -142,13 +142,14 @@ type creation struct {
 	// expirations, if set, asks the nodes to stream an expired document as an expiration, rather
 	// than as an ordinary deletion.
 	expirations bool
-	// followsMoves only affects ephemeral buckets. Normally their vbuckets are read again from
-	// seqno 0 after any change to the map, because they may have moved: see [vbucket.underMap]. If
-	// followsMoves is set, the streams continue where they left off. Their saved positions still
-	// have the old map's version, so the next normal read does start from 0.
+	// followsMoves lets the streams of an ephemeral bucket resume even if the bucket's map has
+	// changed. Without it, they restart from seqno 0, for the reason given at [vbucket.underMap].
+	//
+	// The saved positions keep the old map version, so a later run without followsMoves still
+	// restarts.
 	followsMoves bool
-	// inConflict is the value of [Schedule].InConflict. The field warnings holds the warnings about
-	// the bucket's collections.
+	// inConflict allows backing up a bucket whose nodes disagree about its collections. Any
+	// warnings about the collections are gathered in the field warnings.
 	inConflict bool
 	warnings   []string
 	// mu guards the index's vbuckets and the field saved.
@@ -161,9 +162,9 @@ type creation struct {
 	lossUnknown bool
 }
 
-// askForLosses calls [Schedule].Emptied to learn which vbuckets have lost all their documents, and
-// records them in the backup's index. If that function can't tell, the index keeps the previous
-// backup's list.
+// askForLosses records in the backup's index which vbuckets were recreated empty after a data loss,
+// as reported by the [Schedule].Emptied callback. If the callback doesn't know, the index keeps the
+// previous backup's list.
 func (c *creation) askForLosses(ctx context.Context, when Schedule) {
 	var vbs []uint16
 	known := true
@@ -228,9 +229,9 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		if err != nil && !made.PurgeUnknown {
 			return err
 		}
-		// An incremental backup would miss any deletions whose tombstones have been purged since
-		// the previous backup. An engine normally refuses such a stream, but we can't rely on that:
-		// a copy of the vbucket that was built after the purge doesn't know about it.
+		// Make a full backup if tombstones may have been purged since the previous one, because an
+		// incremental backup would miss those deletions. We can't count on the engine to demand a
+		// rollback: a vbucket copy that was built after the purge doesn't know about it.
 		mayHavePurgedSince := func(x *index) bool {
 			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
 		}

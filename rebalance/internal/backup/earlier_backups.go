@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// This file finds documents that exist only in earlier backups.
+// This file looks in older backups for documents that the newest or requested backup lacks, for
+// example because their vbucket lost its data before that backup was made.
 
 func rangesOf(vbs []uint16) string { return strings.Join(lists.Ranges(vbs), ",") }
 
@@ -71,11 +72,11 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 	return s, s.check(ctx, all, progress)
 }
 
-// suggestEarlier warns the user if an earlier backup has documents where the chosen backup has
-// none, either in the whole selection or in some vbuckets.
+// suggestEarlier warns the user if they may be reading the wrong backup: it has no matching
+// documents, overall or in some vbuckets, but an earlier backup has some.
 //
-// A document only counts if the [Source] selects it, and the given predicate accepts it. The last
-// argument says whether the chosen backup has any such document.
+// A document matches if it passes both the filters in [Source] and the function wanted. foundAny
+// says whether the current backup had a match.
 func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
 	if s.index.Node != "" {
 		return

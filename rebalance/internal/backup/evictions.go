@@ -74,7 +74,8 @@ func (u *cacheUsage) add(addr string, stats map[string]string) {
 	u.isEvicting = u.isEvicting || number("mem_used") > number("ep_mem_high_wat")
 }
 
-// checkEvictions warns if a cache has evicted documents since an earlier reading, or is about to.
+// checkEvictions warns if an ephemeral bucket has evicted documents during the restore, or is about
+// to. It compares the engines' statistics with the given ones from before the restore.
 func (r *restoration) checkEvictions(ctx context.Context, before *cacheUsage) error {
 	if before == nil || r.policy.DryRun || r.counts[restored].Load() == 0 {
 		return nil

@@ -50,15 +50,10 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 	return found, nil
 }
 
-// postponeLimits decides which collections get their maxTTL only after their documents have been
-// restored, so that it doesn't shorten their expiries.
+// postponeLimits decides which collections get the backup's maxTTL only after their documents have
+// been restored, so that the maxTTL doesn't shorten the documents' expiries.
 //
-// A collection that existed before the restore normally keeps its maxTTL, with a warning if the
-// backup has a different one. There are two exceptions:
-//   - With [Policy].WholeManifest or CatchUp, the collection may get the backup's maxTTL, unless it
-//     already has a different one.
-//   - The default collection of a new bucket may get the backup's maxTTL. It always exists, so the
-//     restore has no chance to create it with that maxTTL.
+// It warns about each existing collection that will keep a different maxTTL from the backup's.
 func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64) error {
 	whole := r.policy.WholeManifest || r.policy.CatchUp
 	lifted := map[uint32]int64{}
@@ -73,6 +68,7 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 			to.postponed = saved
 		case to.limit == saved && whole && exceeded[old] != 0:
 			lifted[to.id] = 0
+		// The default collection always exists, so the restore can't create it with its maxTTL.
 		case old == 0 && to.id == 0 && !to.hasOwnLimit && r.mayLimitDefault(ctx, saved):
 			to.postponed = saved
 		case to.limit == 0:
@@ -99,12 +95,10 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 }
 
 // mayLimitDefault reports whether the restore may set the default collection's maxTTL to the given
-// number of seconds. That requires that:
-//   - The bucket is empty, so that no other documents are affected.
-//   - The bucket isn't the one that was backed up. There, the restore could undo an edit of the
-//     maxTTL that was made after the backup.
+// number of seconds. It returns false if in doubt.
 //
-// If it can't tell, it returns false, and the caller prints a warning instead.
+// The bucket must be empty, so that no other documents are affected. It must also not be the bucket
+// that was backed up, whose maxTTL may have been edited since the backup.
 func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 	limits := maxttl.Limits{Bucket: r.maxTTL, Collections: map[uint32]int64{0: seconds}}
 	m, err := r.bucket.routes.Map(ctx)
@@ -167,9 +161,8 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 }
 
 // warnOfBucketLimit warns if the bucket's maximum TTL has shortened the expiry of restored
-// documents. For a collection, a restore avoids this by setting the maximum TTL last. It can't do
-// that for the bucket, because the manager controls that setting, and only applies it to a bucket
-// with documents if the operator consents.
+// documents. A restore can postpone a collection's maximum TTL, but not the bucket's, which the
+// manager controls.
 func (s *source) warnOfBucketLimit(documents, seconds int64) {
 	if documents > 0 {
 		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+

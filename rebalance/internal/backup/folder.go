@@ -168,7 +168,8 @@ func complete(dir string, x *index) error {
 	return atomicfile.Rename(filepath.Join(dir, unfinishedName), filepath.Join(dir, indexName))
 }
 
-// isScratch reports whether a file is an index whose writing was interrupted.
+// isScratch reports whether a file name is that of a temporary file left by an interrupted write of
+// a backup's [index].
 func isScratch(name string) bool {
 	return name == oldScratchName || atomicfile.IsScratch(name, unfinishedName)
 }
@@ -191,9 +192,9 @@ func discard(dir string) error {
 	return os.RemoveAll(trash)
 }
 
-// acquire creates a folder if necessary, and locks it for writing until release is called. It
-// refuses a folder that contains unrelated files, because any directory that is named like a backup
-// might be deleted.
+// acquire creates a backup folder if necessary, and locks it for writing until release is called.
+// It refuses a folder with unrelated contents, because the cleanup of old backups could mistake a
+// directory there for a backup, and delete it.
 func acquire(folder string) (release func(), err error) {
 	if err := atomicfile.MkdirAll(folder, 0o700); err != nil {
 		return nil, err

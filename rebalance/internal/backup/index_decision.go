@@ -15,21 +15,23 @@ type index struct {
 	// ID is random. Parent is the ID of the previous backup, if this one is incremental.
 	ID     string `json:"id"`
 	Parent string `json:"parent,omitempty"`
-	// Node is set if the backup has only the diverged changes of that node's copies.
+	// Node is empty for a backup of a whole bucket. In a backup made by [SaveDiverged], it names
+	// the node that the changes were saved from.
 	Node   string `json:"node,omitempty"`
 	Bucket string `json:"bucket"`
 	// UUID distinguishes the bucket from others of the same name.
 	UUID string `json:"uuid"`
-	// Started is the start time of the run that finished the backup. Finished is zero until the
-	// backup is finished.
+	// Started is when the latest attempt at this backup began; resuming an interrupted backup
+	// updates it. Finished is zero until the backup is complete.
 	Started  time.Time `json:"started"`
 	Finished time.Time `json:"finished,omitzero"`
 	// Manifest names the collections that existed at the end of the backup. The documents of all
 	// other collections count as dropped.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
-	// Emptied lists, in ascending order, the vbuckets that had an unacknowledged loss of all their
-	// documents when the backup finished. Backups made before release 0.7 lack this field.
+	// Emptied lists, in ascending order, the vbuckets that had lost all their documents when the
+	// backup finished. It omits losses that an operator had acknowledged. Backups made before
+	// release 0.7 lack this field.
 	Emptied []uint16 `json:"emptied,omitempty"`
 	// TombstoneEdit is a token that changes whenever somebody edits how long the bucket keeps
 	// tombstones. This is its value when the backup started. Since 0.9.
@@ -54,8 +56,9 @@ type position struct {
 	// Manifest is the UID of the newest collections manifest that the vbucket's streams have
 	// mentioned so far.
 	Manifest uint64 `json:"manifest,omitempty"`
-	// Map is only set for an ephemeral bucket. It is the version that the bucket's map had when the
-	// vbucket was read: see [vbucket.underMap]. Since 1.0.
+	// Map is the version of the bucket's vbucket map when this position was reached. It is only set
+	// for ephemeral buckets, whose streams can't safely resume after a vbucket move: see
+	// [vbucket.underMap]. Since 1.0.
 	Map string `json:"map,omitempty"`
 }
 
@@ -175,7 +178,8 @@ func pathOf(dir string, vb, part int) string {
 // backups that build on it, oldest first. All of them are complete.
 type chain []entry
 
-// chainOf returns the chain that ends with the last entry, which must not be unfinished.
+// chainOf returns the [chain] of backups needed to restore the last backup in the list. That backup
+// must be finished.
 func chainOf(entries []entry) (chain, error) {
 	for at := len(entries) - 1; ; at-- {
 		e := entries[at]
@@ -201,9 +205,9 @@ func (c chain) newest() entry { return c[len(c)-1] }
 type locatedFile struct {
 	file
 	path string
-	// superseded is set in a catch-up if a later backup read the vbucket again from seqno 0, and so
-	// replaces this file. The file is then only used to delete the keys that it contains: see
-	// [changesSince].
+	// superseded means that a later backup read the vbucket again from seqno 0. A [catchUp] treats
+	// each change in such a file as a deletion, to remove documents that the later backup no longer
+	// has. See [changesSince].
 	superseded bool
 }
 
@@ -249,7 +253,8 @@ type planInputs struct {
 	now    time.Time
 	// base is the newest complete backup; nil if there is none, or if it is damaged.
 	base chain
-	// unfinished is an interrupted backup that follows base, or nil.
+	// unfinished is the index of an interrupted backup that is newer than the last complete one, or
+	// nil.
 	unfinished *index
 	full       bool
 	fullAfter  time.Duration

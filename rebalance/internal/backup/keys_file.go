@@ -10,7 +10,8 @@ import (
 	"unicode/utf8"
 )
 
-// This file has the format of the files that select documents by key.
+// This file defines the format of a keys file, which lists the keys of the documents to select from
+// a backup.
 
 // quotedKeys is the header line that marks a file of keys as having one Go string literal per line,
 // instead of raw keys. Since 1.1.

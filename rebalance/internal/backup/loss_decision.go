@@ -40,9 +40,11 @@ func (x *index) isEmptied(vb uint16) bool {
 	return found
 }
 
-// spareLost takes the old backups that are due for deletion, and exempts those that are needed to
-// restore documents that the bucket has lost, including the backups that they build on. It returns
-// the backups that can still be deleted, and the numbers of the exempted ones.
+// spareLost keeps old backups from being deleted if they hold documents that the bucket has since
+// lost, as [beforeLoss] determines from the failover logs. It also keeps the backups that those
+// depend on.
+//
+// It returns the old backups that can still be deleted, and the numbers of those kept.
 func spareLost(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
 	needed := map[int]bool{}
 	for vb, history := range histories {

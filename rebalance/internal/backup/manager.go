@@ -21,8 +21,9 @@ import (
 // This file sends a restore's changes of collections to the bucket's manager, which has a queue
 // for them.
 
-// errNoManager means that the bucket has no manager that this restore can use. The manager may be
-// down, be older than 1.2, be another product, or refuse our login.
+// errNoManager means that the restore can't ask a manager to change the bucket's collections. For
+// example, the manager is down, is older than 1.2 or refuses our login, or the cluster isn't
+// managed by Shearpin.
 var errNoManager = errors.New("no manager takes the change")
 
 const (

@@ -102,7 +102,8 @@ func refusalIn(err error) error {
 	return nil
 }
 
-// changed returns the manifest after a change, which is m itself if there is nothing to do.
+// changed applies a change to a manifest, and returns the result. If the change has no effect, it
+// returns m itself.
 func changed(m collections.Manifest, change collections.Restore) (_ collections.Manifest, refused map[string]error, err error) {
 	next := m.Successor()
 	if refused, err = change.Apply(&next); err != nil {

@@ -26,8 +26,9 @@ var (
 // pruner deletes the unreadable documents from one node's copies of a bucket.
 type pruner struct {
 	client *kv.Client
-	// values streams whole documents, so the engine has to read each value from disk, and runs into
-	// any that are damaged. keys streams only the keys, which avoids the damage.
+	// The reader named values fetches whole documents, and is used to find damaged values, which
+	// the engine fails to read from disk. The reader named keys fetches only keys, so it can
+	// identify the damaged documents.
 	values, keys tailReader
 	saved        prunedKeys
 	deleted      int
@@ -77,10 +78,9 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 		}
 		err = p.deleteAt(ctx, t, seqno)
 		if errors.Is(err, errNoDocument) {
-			// No document has this seqno. The unreadable item may be the prepare of a durable
-			// write, which stays in the file with its own copy of the value. Compaction drops a
-			// prepare without reading it, so compact the file. If the damage is anything else, the
-			// compaction fails.
+			// The unreadable item isn't a document, so we can't delete it. It may be the prepare of
+			// a durable write, which stays in the file with its own copy of the value. Try
+			// compaction, which removes old prepares but fails on any other damage.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
 			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
@@ -93,8 +93,9 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 	}
 }
 
-// deleteSkipped deletes the unreadable documents that don't make a stream fail, because engines
-// before 7.6.4 silently skip them. If they stayed, the copy would be reported as unreadable again.
+// deleteSkipped deletes the unreadable documents that [pruner.skipped] finds. Engines before 7.6.4
+// silently leave such documents out of a stream instead of failing it, so they need a separate
+// search.
 func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 	seqnos, err := p.skipped(ctx, t)
 	if err != nil {
@@ -162,9 +163,9 @@ func (p *pruner) keyAt(ctx context.Context, t workercmd.Tail, seqno uint64) ([]b
 	return nil, errNoDocument
 }
 
-// deleteAt deletes the document with the given seqno, and returns once the deletion is on disk. If
-// a client can read the document, the stream must have failed for another reason, so deleteAt
-// returns an error instead.
+// deleteAt deletes the unreadable document with the given seqno, and returns once the deletion is
+// on disk. If the document turns out to be readable, deleteAt leaves it alone and returns
+// [errReadable].
 func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) error {
 	key, err := p.keyAt(ctx, t, seqno)
 	if err != nil {

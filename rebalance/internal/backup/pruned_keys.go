@@ -20,9 +20,9 @@ import (
 // Restoring all of a saved copy would also bring back the documents that clients have deleted
 // since.
 
-// pruneAndSave handles a [SaveDiverged] request that lists copies to prune. It deletes their
-// unreadable documents, and saves the keys of those documents in a new folder inside the given
-// parent folder. If the parent is "", the keys aren't saved.
+// pruneAndSave deletes the unreadable documents from the vbucket copies listed in what.Prune. So
+// that an operator can restore those documents, it saves their keys in a new subfolder of parent,
+// unless parent is "".
 func pruneAndSave(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	manifest, err := manifestOfTails(ctx, node, workercmd.Save{Bucket: what.Bucket, Tails: what.Prune})
 	if err != nil {

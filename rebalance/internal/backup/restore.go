@@ -31,21 +31,23 @@ const (
 type Restored struct {
 	// Backup is the number of the backup that is restored. It is 0 if the restore has not begun.
 	Backup int `json:"backup"`
-	// Since is the number of the backup that the bucket equalled when a catch-up began. It is 0 for
-	// other restores. Release 0.9 added this field.
+	// Since is the number of the previously restored backup that an incremental restore
+	// ([Policy].CatchUp) started from. It is 0 for other restores. Release 0.9 added this field.
 	Since    int   `json:"since,omitempty"`
 	Restored int64 `json:"restored"`
 	// Removed counts the documents that the restore has deleted from the bucket because of
 	// [Policy].Delete.
 	Removed int64 `json:"removed"`
-	// Tombstones counts the tombstones that were restored because they have extended attributes.
+	// Tombstones counts the restored tombstones. A tombstone is only restored if it has extended
+	// attributes, in which SDKs stage the inserts of a transaction.
 	Tombstones int64   `json:"tombstones,omitempty"`
 	Skipped    Skipped `json:"skipped"`
 	// Evicted means that the bucket is a cache, and has deleted documents to make room. Since 0.8.
 	Evicted bool `json:"evicted,omitempty"`
 	// Collections are those that the restore has created.
 	Collections []string `json:"created_collections,omitempty"`
-	// Dropped are the collections and scopes that a catch-up has dropped. Since 0.9.
+	// Dropped lists the collections and scopes that an incremental restore ([Policy].CatchUp) has
+	// dropped from the bucket. Since 0.9.
 	Dropped []string `json:"dropped_collections,omitempty"`
 	// DryRun means that nothing was changed: the other fields describe what a restore would do.
 	DryRun   bool     `json:"dry_run,omitempty"`
@@ -56,8 +58,8 @@ type Restored struct {
 type Skipped struct {
 	Exists  int64 `json:"exists"`
 	Expired int64 `json:"expired"`
-	// Deleted and Dropped mean that the document or its collection was gone by the time
-	// of the backup.
+	// Deleted counts the keys that the backup records as deleted. Dropped counts the keys whose
+	// collection had been dropped by the time of the backup.
 	Deleted    int64 `json:"deleted"`
 	Dropped    int64 `json:"dropped"`
 	Unselected int64 `json:"not_selected"`

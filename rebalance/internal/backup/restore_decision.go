@@ -57,7 +57,8 @@ func (c change) asDeletion() change {
 // expirySlack allows for the difference between this machine's clock and the nodes'.
 const expirySlack = time.Minute
 
-// exceeds reports whether a maxTTL, in seconds, would shorten the life of a document.
+// exceeds reports whether the document would live for more than maxTTL seconds from now. It returns
+// false if maxTTL is 0.
 func (c change) exceeds(maxTTL int64, now time.Time) bool {
 	return maxTTL > 0 && !c.deleted && (c.expiry == 0 || int64(c.expiry) > now.Add(expirySlack).Unix()+maxTTL)
 }
@@ -110,21 +111,21 @@ type Policy struct {
 	WholeManifest bool
 }
 
-// adjust turns the last version of a key in the backup into the change to write. With both
-// Overwrite and Delete, an expired document becomes a deletion. A CAS that lies in the future is
-// lowered to the present, because an engine would either refuse it, or move the vbucket's clock
-// ahead.
+// adjust prepares a change from the backup for writing to the bucket.
 func (p Policy) adjust(c change, now time.Time) change {
+	// Overwriting a document with an expired version amounts to deleting it.
 	if p.Overwrite && p.Delete && c.hasExpired(now) {
 		c = c.asDeletion()
 		c.expiration = true
 	}
+	// Given a CAS from the future, an engine would either refuse it or move the vbucket's clock
+	// ahead.
 	c.cas = min(c.cas, uint64(now.UnixNano()))
 	return c
 }
 
-// firstStep returns the opcode of the first request that restores the last version of a key. If
-// nothing needs to be sent, it returns an outcome that says why.
+// firstStep returns the opcode that starts the [write] of a change; the response may call for
+// further requests. If nothing needs to be sent, firstStep returns an outcome that says why.
 func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	switch {
 	case c.deleted && !c.hasAttributes() && !p.Delete:
@@ -202,7 +203,9 @@ const (
 	opDelWithMeta mcbp.Opcode = 0xa8
 )
 
-// steps lists the requests of a write, in the order in which they can occur.
+// steps lists the opcodes that a [write] may send, in order; each write uses only some of them.
+// DEL_WITH_META appears twice, because it serves both to add a tombstone and, after GET_META, to
+// replace an existing version.
 var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWithMeta, opDelWithMeta, mcbp.OpDelete}
 
 const (
@@ -212,10 +215,9 @@ const (
 	// forceAccept is an option that lww buckets require unless the engine generates the CAS. Other
 	// buckets reject the option.
 	forceAccept = 0x02
-	// casOffset makes a restored document's CAS differ from the original, so that a conditional
-	// write by a client that still holds the old CAS fails, as it should. It is added in the
-	// requests that can't ask the engine to generate a new CAS. The offset is half the range of the
-	// CAS's logical counter, or about 33 µs.
+	// casOffset is added to a restored document's CAS if the request can't ask the engine for a new
+	// CAS. This makes a conditional write fail if the client still holds the old CAS. A CAS is a
+	// time in nanoseconds, so the offset is only about 33 µs.
 	casOffset = 1 << 15
 )
 

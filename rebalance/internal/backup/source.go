@@ -21,9 +21,8 @@ type Source struct {
 	Folder string
 	// Backup is the number of a backup; 0 means the newest that isn't unfinished.
 	Backup int
-	// Keys and Prefixes limit the selection to the documents whose key is in Keys, or begins with
-	// one of the Prefixes. If both are empty, all keys are selected. A key in Keys that the backup
-	// lacks causes an error, but only after the other documents have been processed.
+	// Collections limits the selection to the named collections. If it is empty, all collections
+	// are selected.
 	Collections []string
 	// Unless both are empty, Keys and Prefixes select the documents whose key is in Keys or begins
 	// with one of the Prefixes. If the backup lacks one of the Keys, the others are still
@@ -41,9 +40,9 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries lists the folder's backups, up to and including the chosen one. chain is the part of
-	// that list that a restore needs: the chosen backup, and those that it builds on. chain is nil
-	// if different vbuckets are read from different backups.
+	// entries lists the folder's backups, up to and including the one being read. chain is the part
+	// of that list that a restore needs. chain is nil with [Policy].BeforeLoss, where each vbucket
+	// may need a different chain.
 	entries []entry
 	chain   chain
 	// lacking is an error that lists the vbuckets that are in no backup.
@@ -54,12 +53,14 @@ type source struct {
 	damage   error
 	// empty is true for each vbucket that has no files in the backup, and so no documents.
 	empty map[int]bool
-	// layout has the collections that existed when the backup finished. Any other collection in its
-	// files had been dropped by then. selected maps the id of each collection that the [Source]
-	// selects to its name.
+	// layout has the collections that existed when the backup finished. The backup may also contain
+	// documents of collections that had been dropped by then.
+	//
+	// The field selected has the names of the collections to read, by id.
 	layout
 	selected map[uint32]string
-	// unfinished is the number of a newer backup that was passed over, or 0.
+	// unfinished is the number of the folder's newest backup, if that backup is unfinished and an
+	// older one was chosen instead. Otherwise it is 0.
 	unfinished int
 	// found records which of the Keys have been seen.
 	found    sync.Map
@@ -125,16 +126,15 @@ func (s *source) selectCollections() {
 	})
 }
 
-// check verifies the files of the given vbuckets, and sets s.vbuckets to those that are to be read.
-// If the [Source] only selects individual keys, check skips the vbuckets that those keys don't hash
-// to, provided that it finds all of the keys in the others.
+// check verifies the files of the given vbuckets, and sets s.vbuckets to the vbuckets that are to
+// be read.
 func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progress) error {
 	if err := s.readManifest(); err != nil {
 		return err
 	}
-	// A key is normally in the vbucket that it hashes to. But clients choose the vbucket, and a
-	// client with another hash function may have put the key elsewhere. So only leave out the other
-	// vbuckets if all keys are found.
+	// If only individual keys are wanted, try to read just the vbuckets that they hash to. If a key
+	// isn't there, read all vbuckets, because a client with another hash function may have put it
+	// elsewhere.
 	if some := s.vbucketsOfKeys(all); len(some) < len(all) && s.hasAllKeys(ctx, some) {
 		all = some
 	}
@@ -223,12 +223,11 @@ func (s *source) warnf(format string, args ...any) {
 // collection's hexadecimal id follows it.
 const unknownScope = "_unknown."
 
-// nameUnknown invents names for collections that have documents in the backup, but are missing from
-// its manifest, so that they don't count as dropped.
+// nameUnknown invents names for collections that have documents in the backup but are missing from
+// its manifest. Without a name, their documents would be skipped.
 //
-// It only does so if the backup holds the diverged changes of a node (see [SaveDiverged]). Older
-// releases could save such a backup with the manifest of an engine that had forgotten its
-// collections.
+// It only applies to backups made by [SaveDiverged], which older releases could write with an
+// incomplete manifest.
 func (s *source) nameUnknown(ctx context.Context) error {
 	if s.index.Node == "" {
 		return nil
@@ -249,7 +248,8 @@ func (s *source) nameUnknown(ctx context.Context) error {
 	return nil
 }
 
-// upToChosen returns the folder's backups up to the one to use.
+// upToChosen returns the folder's backups up to and including number s.Backup, or the newest
+// finished one if s.Backup is 0.
 func (s *source) upToChosen() ([]entry, error) {
 	entries, err := scanSome(s.Folder)
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 
 // This file finds the last change of each key in a vbucket.
 
-// keysInMemory is about how many keys of a vbucket are compared at a time.
+// keysInMemory is the approximate number of keys to hold in memory at once. Larger sets of keys are
+// processed in parts.
 const keysInMemory = 200_000
 
 // keyHash is long enough to rule out collisions.

@@ -24,8 +24,9 @@ func (c writeConnections) close() {
 	}
 }
 
-// send sends requests of one command to their actives. An answer is nil if the request may or may
-// not have been executed; err says why.
+// send sends each request to the node that has its vbucket's active. All requests must have the
+// same opcode. A nil answer means that the request may or may not have been executed; the error
+// says why.
 func (c writeConnections) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(0, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		if err := c.connect(ctx, b, m, addr); err != nil {
@@ -49,11 +50,9 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 	if err != nil {
 		return err
 	}
-	// The bucket may have been deleted and recreated under the same name since we got the map, so
-	// make sure that the new connection is to the right one. Attempt hands us the router's own
-	// connection, which it has verified to be to the map's bucket. Deleting the bucket would have
-	// closed that connection. So if it still answers a NOOP, the bucket still exists, and the new
-	// connection is to it too.
+	// Make sure that the bucket wasn't deleted and recreated before we connected. Attempt provides
+	// a second connection, which is known to belong to the original bucket, and which a deletion
+	// would have closed. So a successful NOOP on it proves that the original bucket still exists.
 	//
 	// The attempt also fails if the node doesn't grant the HELLO features that we need.
 	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, checked *kv.Client) error {

@@ -10,15 +10,13 @@ import (
 )
 
 // This file keeps commands from reaching an engine that has restarted without the sender's
-// knowledge.
+// knowledge. A restart reverts the engine's copies to their state on disk, so a copy may lack
+// writes, or an outdated copy may be active again.
 //
-// A restart reverts an engine's copies to their state on disk: a copy may lack writes, and an
-// outdated copy may be active again. So each restart begins a new "incarnation" of the bucket, and
-// a command must only reach an incarnation that has been checked. There are two ways to ensure
-// that:
-//   - The commands of a janitor's repair name the incarnation that the janitor has checked.
-//   - The commands of a vbucket move require that the bucket accepts client traffic. After a
-//     restart, only a repair enables traffic again, so such a bucket has been checked.
+// The janitor's commands carry an ID that changes with each restart: see [worker.repairConnector].
+//
+// The commands of a vbucket move require client traffic to be enabled: see [worker.moveConnector].
+// After a restart, traffic stays disabled until the janitor has examined the copies.
 
 // connector returns the engine connection to use for one command. The connection doesn't reconnect
 // if it breaks, so the command can't reach an engine that has restarted in the meantime.
@@ -47,22 +45,22 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading detects that the engine has restarted since the manager first read its vbuckets'
-// states in the current epoch. It is a fallback for commands that carry no ID of the bucket's
-// incarnation, because the manager or the engine has none.
+// firstReading detects an engine restart by watching the connection on which the current janitor
+// run or rebalance first read the vbucket states. A restart breaks that connection.
 //
-// A restart breaks all connections. So firstReading keeps a channel that is closed when the
-// connection of that first read breaks. It is safe for concurrent use.
+// It is the fallback for commands whose [workercmd.Token] has no Load ID to detect a restart with.
+// It is safe for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }
 
-// forget clears the remembered connection. Call it when a new epoch begins, so that an engine
-// restart only counts if it happens after the vbuckets' states have been read in that epoch.
+// forget stops watching the connection. Call it when a janitor run or rebalance begins, so that the
+// new run isn't failed by an engine restart that happened earlier.
 func (r *firstReading) forget() { r.lost.Store(nil) }
 
-// note remembers the current connection to the engine, unless one is remembered already. Call it
-// before reading the vbuckets' states, so that a restart just after the read can't go unnoticed.
+// note starts watching the current connection to the engine, unless one is being watched already. A
+// restart will break that connection. Call note before reading the vbucket states, so that no
+// restart after the read is missed.
 func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
 	lost, err := node.Connected(ctx)
 	if err == nil {

@@ -22,7 +22,8 @@ import (
 type Demotion struct {
 	// Active lists the copies that were active before the demotion.
 	Active []uint16
-	// Trying means that some copies may still be active, and the attempts continue.
+	// Trying means that some copies may still be active, and the pool is still trying to demote
+	// them.
 	Trying bool
 }
 
@@ -97,8 +98,8 @@ type demotion struct {
 	bucket, node string
 	vbs          []uint16
 	replications Replications
-	// callerErr reports whether the context of the [Pool.Demote] call has ended. The process
-	// refuses to start if it has.
+	// callerErr is the Err method of the context that was passed to [Pool.Demote]. If it returns an
+	// error, the demotion doesn't start.
 	callerErr func() error
 
 	// done is closed at the end. The fields below are valid from then on.

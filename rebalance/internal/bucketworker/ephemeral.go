@@ -28,8 +28,11 @@ type bucketKind struct {
 // seqnos that the engine reports. It is safe for concurrent use.
 type ephemeralCopies struct{ known atomic.Pointer[bucketKind] }
 
-// correct sets each copy's persisted seqno to its high seqno, if the bucket is ephemeral. Pass the
-// connection over which the copies' states were read. If that is nil, correct does nothing.
+// correct overwrites each copy's persisted seqno with its high seqno if the bucket is ephemeral, so
+// that the lack of a disk doesn't look like a stalled disk.
+//
+// The client must be the connection that the copies were read on. With a nil client, the bucket's
+// type can't be queried, and nothing changes.
 func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies map[uint16]kv.VBucketInfo) error {
 	if client == nil || !nothingPersisted(copies) {
 		return nil
@@ -59,12 +62,11 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 	return kind.ephemeral, nil
 }
 
-// noteBuilt tells the [snapshotTracker] about an ephemeral copy that a move has just built, and has
-// seen reach the given seqno. It reads the copy's current state for that.
+// noteBuilt tells the [snapshotTracker] that a move has just built an ephemeral copy, which is
+// complete up to the given seqno.
 //
-// The tracker proves how complete a copy is by comparing it with an earlier state, so it needs one
-// on record. That can't wait for the next regular poll: by then the copy may be in the map, and its
-// active may already be lost.
+// Without this record, the copy would count as empty whenever it is in the middle of a snapshot.
+// The next regular poll could come too late, because the copy's active may be lost by then.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
@@ -78,16 +80,17 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// Only record the copy as complete up to the seqno that the move waited for. info.High may
-		// be in the middle of a snapshot even though SnapshotEnd is 0, because a new snapshot can
-		// begin while the engine assembles its reply.
+		// Record the copy as complete up to reached, not up to info.High. A SnapshotEnd of 0
+		// normally means that no snapshot is partly received, but a new snapshot can begin while
+		// the engine assembles its reply.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err
 }
 
-// nothingPersisted reports whether the copies have changes, none of which is on disk. Only in that
-// case does the engine need to be asked whether the bucket is ephemeral.
+// nothingPersisted reports whether the copies have changes, but none on disk. An ephemeral bucket
+// with data always looks like this, so a false result saves asking the engine for the bucket's
+// type.
 func nothingPersisted(copies map[uint16]kv.VBucketInfo) (changed bool) {
 	for _, info := range copies {
 		if info.PersistedSeqno > 0 {

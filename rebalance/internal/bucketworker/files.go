@@ -23,8 +23,8 @@ import (
 // such as the limit on concurrent downloads. It asks the engine which downloads are running, so the
 // rules also cover those that an earlier manager started.
 type downloads struct {
-	// conn is a separate connection for the commands about files. If those commands hang, the move
-	// can then still continue with DCP on the worker's main connection.
+	// conn is a separate connection for the requests that transfer vbucket files. If they hang, the
+	// worker's main connection stays usable, and the move can fall back to DCP.
 	conn engineconn.KV
 	// The channel starting is a lock. A command takes it before it counts the running downloads,
 	// and holds it until its own download has started.
@@ -43,7 +43,8 @@ func newDownloads(conn engineconn.KV) *downloads {
 	return &downloads{conn: conn, starting: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
 
-// stallTimeout is how long a queued download waits while the running downloads receive no data.
+// stallTimeout is how long the running downloads may receive no data before a download that is
+// queued behind them fails with [errStalled].
 const stallTimeout = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
@@ -72,8 +73,8 @@ const (
 func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
 // withClient connects over conn, and calls f with the resulting client. It doesn't check whether
-// the engine has restarted. The second context only prevents the call: if it has ended by the time
-// the connection is up, f isn't called.
+// the engine has restarted. As in [sendFenced], cancelling fence keeps f from starting, but doesn't
+// interrupt it.
 func (w *worker) withClient(
 	ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error,
 ) error {
@@ -249,13 +250,15 @@ func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err er
 	return bytes, err
 }
 
-// loadGrace is how long the worker keeps the connection open for an engine that is still loading
-// downloaded files, after the command was superseded by a new epoch or the worker has stopped.
+// loadGrace is how much longer [worker.loadFiles] waits for the engine after its command is
+// cancelled. Closing the connection during the load would leave the vbucket stuck.
 const loadGrace = 5 * time.Second
 
-// loadFiles makes the engine load the downloaded files. It uses a dedicated connection, which
-// outlives the worker: if the connection closes during the load, engine 8.0 refuses to change the
-// vbucket's state until the engine is restarted.
+// loadFiles makes the engine load the vbucket files that it has downloaded from another node.
+//
+// It uses a dedicated connection, so that stopping the worker doesn't cut the load short. If the
+// connection closes during the load, engine 8.0 refuses to change the vbucket's state until it is
+// restarted.
 func (w *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
 	conn, err := w.Dial(w.node, w.bucket)
 	if err != nil {

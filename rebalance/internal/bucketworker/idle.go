@@ -48,13 +48,14 @@ const (
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// commands holds the number of commands that the worker had started and finished when it sent
-	// the query.
+	// commands has two counts, taken when the query was sent: how many commands the worker had
+	// started, and how many it had finished.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
-	// seqnos is the reply to expect from a cheap, seqnos-only query for as long as the copies don't
-	// change. It is only set if this reading found the same state as the previous one.
+	// seqnos has the copies' high seqnos, which a later poll compares with a cheap query to see
+	// whether anything has changed. That is only worthwhile for an idle bucket, so it is only set
+	// if the last two full queries agreed.
 	seqnos seqnos
 }
 
@@ -105,8 +106,7 @@ type idleDetector struct {
 	last     reading
 	// since is when the copies were first seen in the state that the last reading shows.
 	since time.Time
-	// confirmed is when the copies were last seen to be still in the state that the last reading
-	// shows. It is taken at the start of the poll.
+	// confirmed is the start time of the latest poll that found the copies unchanged.
 	confirmed time.Time
 }
 
@@ -141,8 +141,8 @@ func (d *idleDetector) isIdle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }
 
-// confirm records that an earlier reading was still accurate at the given time, when the engine was
-// last queried.
+// confirm records that a query sent at the given time found the copies unchanged since the
+// [reading] r.
 func (d *idleDetector) confirm(r reading, asked time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

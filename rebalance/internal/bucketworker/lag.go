@@ -23,15 +23,15 @@ import (
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// lagOffset is the delay between the manager's poll of the worker and the worker's next poll of its
-// producers. Both poll at fixed ticks of the clock, so the delay never drifts.
+// lagOffset is how long after the manager polls the worker that the worker polls its producers.
+// Both poll every [lagInterval], at fixed ticks of the clock.
 //
-// The value lets the manager learn of an unresponsive producer without delay. If the producer
-// misses a single poll, the reported lag is already above [minLag] when the manager next asks.
+// If a producer misses one poll, its last answer is 2*lagInterval - lagOffset old when the manager
+// next asks. That exceeds [minLag], so the manager notices at once.
 const lagOffset = 750 * time.Millisecond
 
-// minLag is the smallest lag that is reported. Any smaller lag is rounded up to it, so that the
-// worker's answers stay the same while replicas keep up.
+// minLag is the smallest lag that is reported. A smaller lag mostly reflects the time since the
+// last poll, so it is rounded up to keep the reported value steady while replicas keep up.
 const minLag = lagInterval + time.Second
 
 // position records that an active had no changes beyond seqno at a given time.
@@ -57,12 +57,11 @@ func (p *positions) add(vb uint16, newest position) {
 	p.of[vb] = [2]position{newest, p.of[vb][0]}
 }
 
-// lag returns how far the replica of vb lags behind its active, for [workercmd.Copy].Lag, given the
-// seqno up to which the replica is complete.
+// lag returns how long ago the active of vb was last seen at a seqno that the replica has now
+// reached. The last argument is the end of the replica's last whole snapshot.
 //
-// It compares that seqno with the active's seqnos at the last two polls. The result is the time
-// since the latest poll whose seqno the replica has reached. If it has reached neither, the result
-// is 0, which means unknown.
+// Only the last two polls are kept, so for a replica that is further behind, lag returns 0, which
+// [workercmd.Copy].Lag defines as unknown.
 func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -155,10 +154,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		// After two timeouts in a row, reconnect, because the connection may be stuck for good.
-		// Don't reconnect after the first, which may just mean that the network is slow. A new
-		// connection has no backlog, so its poll would succeed, and hide the slow network before
-		// the manager has seen the lag.
+		// Reconnect after two timeouts in a row, because the connection may be stuck for good. One
+		// timeout may just mean a slow network. Reconnecting then would skip the data queued on the
+		// connection, and make the network look healthy to the manager.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()
@@ -166,9 +164,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// The engine may have restarted, so ignore its seqnos until it accepts client traffic
-		// again. Until then the manager needs the seqnos from before the restart, which these would
-		// overwrite.
+		// The engine may have restarted and lost writes. Don't let its new seqnos overwrite the
+		// ones recorded before the restart until it accepts client traffic, which shows that the
+		// janitor has examined its copies.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

@@ -16,8 +16,8 @@ type machine struct {
 	// The field preparing is the next epoch, which begins once the commands of older epochs have
 	// ended. It is 0 if no epoch is being prepared.
 	preparing uint64
-	// settled is set once the replications have switched to the epoch that is being prepared, and
-	// so refuse requests from older epochs.
+	// The field settled is set once the [dcp.Manager] has been told of the next epoch, and so
+	// refuses requests from older ones.
 	settled bool
 	waiting []int // callers waiting for the epoch that is being prepared
 	// suspended means that the manager that began the current epoch is gone, so its commands are
@@ -55,7 +55,8 @@ type (
 	// resetNode closes and reopens the connections to the node, which makes every command that is
 	// using them fail.
 	resetNode struct{}
-	// nowServing reports that the switch to an epoch is complete, so that its commands may run.
+	// nowServing reports that a [workercmd.Prepare] has completed, so commands that carry its epoch
+	// number may now run.
 	nowServing struct{ Epoch uint64 }
 )
 
@@ -102,8 +103,8 @@ func (m *machine) handleCommandEnd(id int) []effect {
 	return append(m.start(), m.finishPreparing()...)
 }
 
-// suspend is called when the manager is gone. The commands that have not started yet fail. If a
-// switch to a new epoch is in progress, that fails too.
+// suspend makes the worker refuse commands, because the manager that was sending them is gone.
+// Queued commands fail, and so does a [workercmd.Prepare] that is in progress.
 func (m *machine) suspend() (effects []effect) {
 	m.suspended = true
 	for _, q := range m.queue.Drop() {
@@ -115,8 +116,8 @@ func (m *machine) suspend() (effects []effect) {
 	return append(effects, m.answerWaiting(dcp.ErrSuspended)...)
 }
 
-// replace records that the manager will not come back. No command is accepted until a manager sends
-// a new [workercmd.Prepare], even if that manager uses the same epoch.
+// replace records that the worker's current manager has been replaced, and will not come back.
+// Commands are refused until the next [workercmd.Prepare], even if they carry the current epoch.
 func (m *machine) replace() { m.suspended, m.replaced = true, true }
 
 // resume is called when the manager of the current epoch is back. Its commands are accepted again,
@@ -151,8 +152,8 @@ func (m *machine) prepare(id int, epoch uint64) []effect {
 	return append(effects, settleReplications{Epoch: epoch}, armGrace{Epoch: epoch})
 }
 
-// handleReplicationsSettled continues the switch to a new epoch, once the replications have either
-// accepted that epoch or failed to (see [settleReplications]).
+// handleReplicationsSettled handles the result of a [settleReplications] effect. On success, the
+// pending [workercmd.Prepare] can complete once older commands have ended. On an error, it fails.
 func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 	if epoch != m.preparing {
 		return nil

@@ -22,8 +22,9 @@ type Options struct {
 	// download files from that node. They also use it to notice that the node's address has
 	// changed.
 	Endpoint func(node string) (kv.Endpoint, bool)
-	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose
-	// workers outlive a manager.
+	// PollsProducers makes workers measure the lag of their replicas by polling the actives'
+	// seqnos. Agents set it, so that a failover can still learn the lag if the manager is lost
+	// together with an active.
 	PollsProducers bool
 	// Settings apply to the supervision trees that are started without settings of their own.
 	Settings

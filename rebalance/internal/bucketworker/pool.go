@@ -83,7 +83,8 @@ func (p *Pool) IdleSince(ctx context.Context, bucket, node string) time.Time {
 	return since
 }
 
-// Start starts the tree of bucket on node, unless it is already running.
+// Start starts the supervision tree that runs a bucket's worker and replications for the given
+// node, unless it is already running.
 func (p *Pool) Start(ctx context.Context, bucket, node string) error {
 	_, err := p.StartWith(ctx, bucket, node, p.Settings)
 	return err
@@ -330,7 +331,8 @@ func Producers(chains vbmap.Map) map[string][]string {
 	return producers
 }
 
-// ExpectFrom is Expect for one node, which should replicate from these producers.
+// ExpectFrom tells the metrics which producers a node should replicate a bucket from, so that a
+// missing replication counts as down. [Pool.Expect] does the same for all nodes.
 func (p *Pool) ExpectFrom(bucket, node string, producers []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -68,9 +68,9 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
 }
 
-// expel executes a [workercmd.Expel], and returns the vbuckets whose copies on this node are in the
-// state dead. It reads the states after the streams have been closed, when no takeover by those
-// consumers can change them any more.
+// expel closes this node's DCP streams to the nodes in r.Consumers, and returns the vbuckets that
+// are in the dead state here. It reads the states last, when no takeover on those streams can
+// change them any more.
 func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	if err := w.replications.Expel(ctx, r.Consumers); err != nil {
 		return workercmd.Expelled{}, err

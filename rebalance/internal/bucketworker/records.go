@@ -64,7 +64,8 @@ func (r *Record) read(ctx context.Context, handle Replications, flights bool) {
 		return
 	}
 	for i, link := range r.Status.Links {
-		// A replication that is down has no recorder; its last error includes the recorded events.
+		// Flight fails if the replication is down. Ignore that, because the link's LastError then
+		// includes the events.
 		r.Flights[i], _ = handle.Flight(ctx, link.Producer, link.Conn)
 	}
 }

@@ -10,29 +10,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A replica is only complete at the end of a snapshot, and its engine doesn't report where the last
-// complete snapshot in memory ended. So for a replica in the middle of a snapshot, a single reading
-// only proves what is on its disk, which may be many seconds behind.
+// This file works out how far each replica is complete, which means up to which seqno it has whole
+// DCP snapshots. For a replica in the middle of a snapshot, the engine only reports this for the
+// data on disk, which may be many seconds behind. An ephemeral replica would count as empty.
 //
-// The previous reading proves more, on two conditions. It must have been taken on the same
-// connection, and so from the same incarnation. And no command since then may have deleted the
-// copy, or rolled it back. There are then two proofs:
+// The previous query of the engine gives two better bounds:
 //
-//  1. The replica is still complete up to the seqno at which it was complete in the previous
-//     reading.
-//  2. If the replica was in the middle of a snapshot in the previous reading, and has now reached
-//     the end of that snapshot on the same stream, it is complete up to that end.
+//  1. The replica is still complete up to the seqno at which it was complete then.
+//  2. If the replica has since reached the end of the snapshot that it was then receiving, it is
+//     complete up to that end.
 //
-// The second proof needs the same stream, because a new stream replaces the rest of a snapshot by a
-// longer snapshot, which leaves out overwritten changes. And until the new stream's first snapshot
-// marker arrives, the engine still reports the end of the old snapshot. So the end of a snapshot
-// only counts if its marker arrived while the current stream was live.
+// Both bounds require that the engine hasn't restarted, so the two queries must use the same
+// connection. Nor may the copy have been deleted or rolled back in between. That is tracked for
+// each vbucket, because a rebalance keeps deleting other copies.
 //
-// Both proofs rely only on the changes that the engine has applied, because frames that the relay
-// has forwarded may still be in a socket's buffer.
+// The second bound also requires that the snapshot's marker and all its changes came over the same
+// stream. A new stream replaces the rest of the snapshot with a longer one, but the engine reports
+// the old end until the new marker arrives.
 //
-// Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
-// streams. An ephemeral replica has no disk to fall back on, so without a proof it counts as empty.
+// The bounds use only what the engine has applied, because frames that were sent to it may still be
+// in a socket's buffer.
 
 // snapshotReading is the result of one query for the states and seqnos of a node's copies. It also
 // notes the state of their streams at that time, so that it can be compared with a later query.
@@ -46,8 +43,8 @@ type snapshotReading struct {
 	//   - requests is the number of stream requests for each vbucket.
 	resets   uint64
 	requests map[uint16]uint64
-	// live are the vbuckets that had a live stream when the reading began, and no pending request
-	// for another stream.
+	// live has the vbuckets that had an open stream, and no pending request for another, just
+	// before the engine was queried.
 	live     map[uint16]bool
 	previous *snapshotReading
 	copies   map[uint16]kv.VBucketInfo
@@ -78,8 +75,8 @@ type snapshotTracker struct {
 	ended  uint64
 	resets map[uint16]*copyResets
 	last   *snapshotReading
-	// The field built has, for each copy that a move has built, the reading that was taken just
-	// after the build. It may be newer than the last regular reading of all copies.
+	// The field built has the state of each copy that a move has built, as queried just after the
+	// build. An entry may be newer than the field last.
 	built map[uint16]*snapshotReading
 }
 
@@ -100,8 +97,9 @@ func resetBy(command workercmd.Change) []uint16 {
 	return nil
 }
 
-// reset must be called before a command that may delete or roll back the copies in vbs. Call the
-// returned function with the command's result.
+// reset makes the tracker distrust what it has recorded about the given vbuckets. Call it before a
+// command that may delete their copies or roll them back, and call the returned function with the
+// command's result.
 func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -127,9 +125,9 @@ func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 	}
 }
 
-// begin starts a new reading of the copies, which [snapshotTracker.finish] completes. It must be
-// called before the engine is asked for the copies' states, with a fresh status of the
-// replications.
+// begin starts a [snapshotReading], which [snapshotTracker.finish] completes. Pass it a fresh
+// replication status, and only then query the engine, so that a stream that changes during the
+// query is noticed.
 func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotReading {
 	r := &snapshotReading{client: client, requests: status.VBucketRequests, live: map[uint16]bool{}, marked: map[uint16]bool{}}
 	for _, link := range status.Links {
@@ -143,12 +141,11 @@ func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotR
 	return r
 }
 
-// finish adds the engine's reply to a reading that [snapshotTracker.begin] has started, and keeps
-// the reading for comparison with the next one. It also updates the reply in place: a copy's
-// CompleteSeqno is raised if an earlier reading proves that the copy has whole snapshots up to a
-// higher seqno.
+// finish completes r with the copies that the engine has reported, and keeps r for the next
+// comparison. It raises each copy's CompleteSeqno in place, as far as earlier queries justify.
 //
-// The caller must fetch the status of the replications after the engine has replied.
+// The status must be fetched after the engine's reply, so that it includes any stream that was
+// requested during the query.
 func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucketInfo, status dcp.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

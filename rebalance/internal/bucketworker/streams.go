@@ -17,15 +17,11 @@ import (
 
 // openStreams opens replication streams at the end of a repair: see [workercmd.OpenStreams].
 //
-// If a vbucket's stream has crashed a connection before, the vbucket is quarantined. Its stream is
-// then only scheduled to open later, and openStreams doesn't wait for it. But in two cases the
-// stream is requested at once, despite the quarantine:
-//
-//   - The stream is known to need a rollback that the command doesn't allow. The request will be
-//     refused, and the janitor needs that refusal as its cue to compare the copies again.
-//   - The command allows rollbacks. The janitor has allowed them after comparing the copies, and
-//     that comparison could be out of date by the time the quarantine ends.
+// A vbucket whose stream has crashed a connection before is quarantined. Its stream is normally
+// only scheduled to open later, and openStreams doesn't wait for it.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
+	// Ignore the quarantine if rollbacks are allowed. The janitor has allowed them after comparing
+	// the copies, and that comparison could be out of date when the quarantine ends.
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
 	}
@@ -35,8 +31,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	}
 	for _, link := range status.Links {
 		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) {
-			// This connection has failed because a restarted node wasn't accepting clients yet. The
-			// repair has just enabled traffic, so cut the backoff short.
+			// One end of this connection wasn't accepting clients yet after a restart, but the
+			// janitor has enabled traffic by now. We don't know which end, so report both as
+			// reachable, which makes the replication retry at once.
 			w.replications.Returned(link.Producer)
 			w.replications.Returned(w.node)
 		}
@@ -44,6 +41,8 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	now, quarantined := map[uint16]string{}, map[uint16]string{}
 	for vb, producer := range r.Streams {
 		_, kept := status.KeptApart[vb]
+		// A stream that is known to need a rollback is requested despite its quarantine. The
+		// request will be refused, which tells the janitor to compare the copies again.
 		_, held := status.Held[vb]
 		if kept && !held {
 			quarantined[vb] = producer
@@ -69,13 +68,11 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 
 // resume opens streams, but doesn't let them roll a copy back.
 //
-// The command's ConnectTimeout only applies to streams whose producer can't be reached. When it
-// expires, they are reported as failed, although the attempts to open them continue in the
-// background.
+// After r.ConnectTimeout, streams whose producer can't be reached are reported as failed, although
+// the attempts to open them continue.
 //
-// Streams that do have a connection are waited for beyond that timeout. If resume returned while
-// they were still opening, the start of the next epoch would reset a connection that is merely
-// slow.
+// Streams that have a connection are awaited for longer. The next janitor run or rebalance resets
+// any connection whose streams are still opening, even if it is merely slow.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
@@ -96,9 +93,9 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 		return err
 	}
 
-	// Some streams had no connection when the timeout expired, so Resume was cancelled. That has
-	// also lost the results for the other streams. The janitor needs to know which of those would
-	// roll back, so call Resume again just for them.
+	// The timeout cancelled Resume before it could return an error for each vbucket. The janitor
+	// needs those errors to learn which streams require a rollback, so call Resume again for the
+	// streams that do have a connection.
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError

@@ -21,8 +21,8 @@ import (
 const (
 	// persistenceConnections is the number of connections for persistence waits.
 	persistenceConnections = 4
-	// While waits for persistence are queued for a connection, one shared poll checks their seqnos,
-	// normally every queuePollInterval.
+	// queuePollInterval is the normal interval at which [persistenceWaits.poll] reads the persisted
+	// seqnos.
 	//
 	// An engine writes to disk at its lowest priority, so on a busy machine frequent polls would
 	// delay the very writes that are awaited. Therefore, after a slow poll, the next interval is
@@ -140,9 +140,9 @@ func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) 
 			return
 		}
 		for interval := queuePollInterval; timing.Sleep(ctx, interval); {
-			// Take the list of queued waits before reading the seqnos. Otherwise a wait that began
-			// after the read could be ended by the seqno of an old copy, which has been replaced
-			// since.
+			// List the waiting callers before reading the seqnos. A caller that arrives later may
+			// be waiting for a newly created copy, and mustn't be released by the persisted seqno
+			// of the old copy.
 			queue := w.queue()
 			if len(queue) == 0 {
 				break
@@ -173,8 +173,8 @@ func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
 		}
 	})
 	if err != nil {
-		// It is enough to log this error, because the poll is only a shortcut. Each queued wait
-		// still gets a connection in its turn, and reports any error that it meets there.
+		// Just log the error, because this poll only lets a [queuedWait] end early. Each one still
+		// sends its own request once a connection is free, and reports any error from that.
 		w.log.Debug("persisted_seqnos_not_read", "err", err)
 		return nil
 	}

@@ -39,9 +39,8 @@ type nodeConnections struct {
 	files       *downloads
 }
 
-// run executes a command. Once the context fence has ended, no further part of the command starts.
-// Requests that have already been sent to the node are not cancelled, because the node may still
-// act on them.
+// run executes a command. Cancelling fence keeps any further part of the command from starting. It
+// doesn't cancel requests that have already been sent, because the node may still act on them.
 func (w *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
 	if fence.Err() != nil {
 		return nil, context.Cause(fence)
@@ -107,8 +106,9 @@ func until(ctx, other context.Context) (both context.Context, cancel func()) {
 	}
 }
 
-// sendFenced calls f, which sends the node a request. If fence ends before the node is connected,
-// nothing is sent.
+// sendFenced connects to the node and calls f, which sends a request. The second context, fence, is
+// cancelled when the command is no longer wanted. That keeps f from starting, but doesn't interrupt
+// it.
 func sendFenced(ctx, fence context.Context, connect connector, timeout time.Duration, f func(context.Context, engineconn.KV) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

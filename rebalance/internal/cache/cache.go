@@ -69,7 +69,8 @@ const (
 	changeTimeout = 3 * time.Second
 )
 
-// Process adjusts the settings of all caches.
+// Process keeps auto-evicting ephemeral buckets from running out of memory, by adjusting their
+// tombstone purge age, watermarks and quota on each node.
 type Process struct {
 	actors.Base
 	Buckets *store.Buckets
@@ -99,7 +100,8 @@ func (p *Process) Init(c *actors.Context) error {
 	return nil
 }
 
-// HandleInfo runs one check at a time.
+// HandleInfo periodically checks the buckets' memory usage and adjusts their settings. It schedules
+// the next check only when the previous one has ended.
 func (p *Process) HandleInfo(c *actors.Context, msg any) error {
 	switch msg.(type) {
 	case checkDue:

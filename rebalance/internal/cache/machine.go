@@ -10,18 +10,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// tombstonePercents has the thresholds for shortening the purge age. Once tombstones use
-// tombstonePercents[i] percent of the quota, the age at the same index in [settings.CacheAges]
-// applies.
+// tombstonePercents has the thresholds at which the purge age is shortened to free the memory of
+// tombstones. Once they use tombstonePercents[i] percent of the bucket's memory quota, the purge
+// age becomes [settings.CacheAges][i].
 var tombstonePercents = [len(settings.CacheAges)]uint64{0, 6, 8, 10, 12, 16}
 
-// pinnedPerTombstone is how many bytes of pinned documents count as one byte of tombstones when the
-// purge age is chosen.
+// pinnedPerTombstone is how many bytes of pinned documents count as one byte of tombstones in
+// [tombstonePercents]. With a top threshold of 16 %, they may fill about half of the quota.
 //
-// A durable write pins its document: the document can't be evicted until the write's prepare has
-// been purged. So a shorter purge age frees this memory too. Pinned documents weigh less than
-// tombstones because clients can still read them. With this value, they may fill about half of the
-// quota.
+// A durable write pins its document in memory until the prepare is purged, so a shorter purge age
+// frees these documents too. They weigh less than tombstones because clients can still read them.
 const pinnedPerTombstone = 3
 
 // Watermarks are percentages of the quota. The defaults are those of the engines.
@@ -40,17 +38,16 @@ const (
 	// away while the age was up, the cache would be stuck with an age that is too long for its
 	// load.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter is how long a node's replicas may exceed its quota before we shrink them, by
-	// making the nodes with their actives evict documents. The delay spans two health checks,
-	// because replicas shrink a little later than their actives anyway. There is no delay if the
-	// node is completely full.
+	// crowdedAfter is how long a node's replicas may exceed its quota before we force evictions on
+	// the nodes that it replicates from. The delay, two health checks, lets deletions that are
+	// already on their way arrive. A completely full node gets no delay.
 	crowdedAfter = 3 * time.Second
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
 	reactionTime = 8 * time.Second
-	// raiseAfter is the delay before a node's lowered watermarks are raised by one step. It starts
-	// again whenever one of the node's actives has a replica on a crowded node, which is a node
-	// whose replicas don't fit into its quota.
+	// raiseAfter is the delay between the steps that return a node's watermarks to their defaults,
+	// after we have lowered them to force evictions. The delay only counts while all nodes that it
+	// replicates to have enough memory.
 	raiseAfter = 30 * time.Second
 )
 
@@ -90,23 +87,25 @@ type change struct {
 	restoresQuota bool
 }
 
-// machine decides the settings of one cache. It starts from the values that the engines report, so
-// it also copes with restarted engines, failed commands and the changes of an earlier manager.
+// machine decides each node's purge age, watermarks and quota for one auto-evicting bucket. It
+// starts from the values that the engines report, so it copes with restarted engines, failed
+// commands and the changes of an earlier manager.
 type machine map[string]*nodeState
 
 type nodeState struct {
 	// last is the change that the previous decision has asked for. The health checks may not show
 	// its effect yet, so it is remembered to avoid sending it twice in a row.
 	last change
-	// ageNeeded is the last time at which the node needed a purge age as short as its current one.
-	// watermarksNeeded is the last time at which it needed watermarks as low as its current ones. A
-	// setting is only raised again once it hasn't been needed for a while.
+	// The purge age and the watermarks are lowered under memory pressure. ageNeeded and
+	// watermarksNeeded record when the pressure last justified each setting, so that it is only
+	// raised again after a quiet period.
 	ageNeeded, watermarksNeeded time.Time
-	// roomy is when the node last had enough room for its replicas, according to [facts.isCrowded].
+	// The field roomy is the last time that [facts.isCrowded] found the node to have enough memory
+	// for its replicas.
 	roomy time.Time
-	// The field relieved is when the nodes that replicate to this node were last made to evict
-	// documents, in order to shrink this node's replicas. The field items is this node's document
-	// count at that time.
+	// The field relieved is when this node's producers were last made to evict documents. Their
+	// evictions arrive here as deletions, which free memory. The field items is this node's
+	// document count at that time.
 	relieved time.Time
 	items    uint64
 	// extended is when the node's quota was last raised. isExtended is true until the quota has
@@ -115,8 +114,8 @@ type nodeState struct {
 	isExtended bool
 }
 
-// decide returns, by node, the settings that have to change: the purge age, the watermarks or the
-// quota. Nodes that need no change are left out.
+// decide returns, by node, the changes of settings that keep the bucket within its memory quota, or
+// that restore the defaults once there is room. Nodes that need no change are left out.
 func (m machine) decide(f facts) map[string]change {
 	maps.DeleteFunc(m, func(name string, n *nodeState) bool { _, up := f.nodes[name]; return !up && !n.isExtended })
 	crowding, cuts := map[string]bool{}, map[string]int{}
@@ -166,12 +165,12 @@ func (f facts) isCrowded(memory health.Memory) bool {
 	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones() && !memory.IsFullOfPrepares()
 }
 
-// requestEviction is called for a node whose replicas don't fit into its quota. It reports whether
-// the nodes that replicate to it should be made to evict documents now.
+// requestEviction reports whether the producers of a node whose replicas exceed its quota should
+// evict documents now. In an ephemeral bucket, evictions are replicated as deletions, so they
+// shrink the replicas.
 //
-// It returns false until the deletions from the previous eviction have reached this node. Without
-// that rule, a broken replication would cause one eviction after another, until the cache was
-// empty.
+// It returns false until the previous deletions have arrived. Otherwise a broken replication would
+// cause one eviction after another, until the bucket was empty.
 func (n *nodeState) requestEviction(now time.Time, memory health.Memory) bool {
 	mayPass := now.Sub(n.roomy) < crowdedAfter && memory.Used <= memory.Full
 	if mayPass || now.Sub(n.relieved) < reactionTime || memory.Items == n.items {

@@ -109,9 +109,9 @@ func (b *Bucket) growth(node string, has Node, vbs []uint16) growth {
 			g.known = false
 		}
 		if own, exists := has.Copies[vb]; exists && b.Map[vb].Contains(node) && own.Items >= size.Items-size.Items/10 {
-			// A copy that stays on its node receives no data, unless it is far behind. So use its
-			// own size, not its active's: a replica may be much smaller in memory than its active,
-			// because replicas are evicted first.
+			// The node already has this copy, with at least 90 % of the documents, so expect it to
+			// keep its size. The active's size could overestimate its memory, because replicas are
+			// evicted first.
 			size = own
 		}
 		g.add(size, 1)
@@ -128,7 +128,8 @@ func (g *growth) add(s Size, sign int64) {
 	g.disk += sign * int64(s.DiskBytes)
 }
 
-// size returns the size of a vbucket's active. A vbucket without an active is created empty.
+// size returns the size of a vbucket's active. If there is no active, the size is zero, because a
+// rebalance will create the vbucket empty.
 func (b *Bucket) size(vb uint16) (s Size, known bool) {
 	active := b.Map[vb].Active()
 	if active == vbmap.Undefined {
@@ -181,12 +182,11 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	return r, max(needs, g.memory) > 0 || !g.known
 }
 
-// evictions estimates how many documents a cache will delete to bring a node down to its low
-// watermark.
+// evictions estimates how many documents an ephemeral bucket will delete to bring a node down to
+// its low watermark.
 //
-// Deleting a document removes it from all copies of its vbucket. So that it isn't counted once for
-// each copy, a node is only charged its share: with three copies, a third of the vbucket's
-// documents.
+// The results for all nodes are added up, and a deletion affects every copy of a vbucket. To count
+// each document once, a node with one of three copies counts a third of the documents.
 func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
 	var documents float64
 	for vb, chain := range b.Target {
@@ -198,8 +198,8 @@ func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
 	return uint64(math.Ceil(documents * float64(needed-low) / float64(needed)))
 }
 
-// newMemory returns the expected memory figures of the bucket on a new node, which will free memory
-// in the same way as the other nodes.
+// newMemory returns the expected memory figures of the bucket on a new node. It takes the eviction
+// behaviour and the watermarks from an existing node.
 func (b *Bucket) newMemory() health.Memory {
 	m := health.Memory{Quota: b.Quota, Full: b.Quota}
 	for _, n := range b.Nodes {

@@ -9,13 +9,11 @@ import (
 )
 
 // CommandedAutoFailover holds the settings for automatic failover that an operator has made with a
-// command. They override the settings in the configuration, but only until those are edited. To
-// detect such an edit, the field Instead records the configured settings at the time of the
-// command.
+// command. They override the configuration file until someone edits the file's settings. To detect
+// such an edit, the field Instead records what the file said at the time of the command.
 //
-// If the store is replaced with an older copy, the settings in that copy apply again, and the
-// status shows them. They can't cause a failover in a bucket whose nodes have a newer map than the
-// store, because the manager leaves such a bucket alone.
+// Restoring the store from a backup may bring back older settings. That is safe, because the
+// manager doesn't fail over a bucket whose nodes have a newer map than the store.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -33,26 +31,22 @@ func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 //
 // # After a restore
 //
-// If the store is replaced with an older copy, the field Leaving is dropped, because it would make
-// the manager move data off nodes that are wanted again.
+// If the store is restored from a backup, the field Leaving is dropped, because it would make the
+// manager move data off nodes that are wanted again.
 //
-// The other fields are kept, although they may be outdated. That is safe for two general reasons.
-// No automatic step begins while a bucket is held, which it is if its nodes have a newer map than
-// the store. And each step is planned from the current map. For the individual fields:
+// The other fields are kept, although they may be outdated. That is safe, because the manager plans
+// each action from the current map, and leaves a bucket alone while its nodes have a newer map than
+// the store. In detail:
 //
 //   - Rebuild only fills empty replica slots, and RebuildCancelled leaves them to an operator.
-//   - Returns are the only record that a failover has skipped a bucket, which now waits for the
-//     node to come back. Before a node is added back, its diverged changes are saved. So at worst,
-//     an outdated entry brings back a node that an operator has since kept out. If the node is back
-//     already, its entry is removed when the manager adopts the nodes' newer map. A node that was
-//     failed over after the copy was made has to be added back by an operator.
+//   - Returns is needed for [Healing.AwaitedBy]. At worst, an outdated entry adds back a node
+//     against an operator's wishes, after saving its diverged changes. Nodes that were failed over
+//     after the backup have to be added back by hand.
 //   - Failbacks only swap an active with a replica that is in sync.
-//   - Stops and MembersChanged only make the manager wait, for a limited time after their
-//     timestamps.
-//   - Count, Past and Crashes limit or delay automatic steps. They lack the later failures, and
-//     Count may have been reset since.
-//   - Incidents lacks the later incidents. The manager only uses the list to tell which failovers
-//     were automatic, so that it can complete those, with the usual checks.
+//   - Stops and MembersChanged only make the manager wait for a limited time.
+//   - Count, Past and Crashes only limit or delay automatic actions.
+//   - Incidents only tells the manager which failovers were automatic, so that it can complete them
+//     with the usual checks.
 type Healing struct {
 	// Count is how many nodes were failed over since the last reset.
 	Count int `json:"count,omitempty"`
@@ -70,12 +64,11 @@ type Healing struct {
 	// crash. Crashes lists the crashes of those engines during the last day.
 	Failbacks []Failback     `json:"failbacks,omitempty"`
 	Crashes   []pastFailover `json:"crashes,omitempty"`
-	// Stops lists the engines that are being shut down on purpose, or have been, and are not back
-	// yet.
+	// Stops lists the planned engine shutdowns, each from its start until the engine is back.
 	Stops []CleanStop `json:"stops,omitempty"`
-	// MembersChanged is when the members last changed while a node was waiting for permission to
-	// shut down. Such a change suggests that machines are being replaced, so the permission is
-	// delayed. The time is stored so that a new leader delays it too.
+	// MembersChanged is when the membership last changed while a node was waiting for permission to
+	// shut down. Such a change suggests that machines are being replaced, and no other node should
+	// go down meanwhile. The time is stored so that a new leader withholds the permission too.
 	MembersChanged time.Time `json:"members_changed,omitzero"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
@@ -87,7 +80,8 @@ type PendingRebuild struct {
 	// rebuilds.
 	Since    time.Time `json:"since"`
 	Failures int       `json:"failures,omitempty"`
-	// Planned means that the failover was part of a handover.
+	// Planned means that the node was failed over because of a planned shutdown, rather than a
+	// failure.
 	Planned bool `json:"planned,omitempty"`
 }
 

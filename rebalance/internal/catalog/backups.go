@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restoreRetention is how long an interrupted restore of a backup can be run again, although the
-// buckets are no longer empty. After that time, the documents in them probably come from
+// restoreRetention is how long an interrupted restore may be repeated, as an exception to the rule
+// that a restore needs empty buckets. After that time, the buckets' documents probably come from
 // applications rather than from the first attempt.
 const restoreRetention = 7 * 24 * time.Hour
 

@@ -129,7 +129,8 @@ func (m *MaintenanceWindow) Save(ctx context.Context, next cluster.Maintenance) 
 	return m.kept.Save(ctx, next)
 }
 
-// Expire records that a window is over, unless it has been replaced.
+// Expire clears the stored maintenance window once the given window is over. It does nothing if
+// another window has been saved in the meantime.
 func (m *MaintenanceWindow) Expire(ctx context.Context, window *cluster.Maintenance) error {
 	ctx, cancel := context.WithTimeout(ctx, RecordLimit)
 	defer cancel()

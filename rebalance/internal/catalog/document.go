@@ -106,8 +106,8 @@ type ClusterDocument struct {
 	Replacement cluster.Replacement `json:"replacement,omitzero"`
 }
 
-// AfterRestore drops the fields that would do harm if the document were an older copy.
-// [ClusterDocument] and [Healing] give the reasons.
+// AfterRestore clears the fields that are unsafe to act on after the store has been restored from a
+// backup. For example, resuming an old failover could take out a node that has since recovered.
 func (d *ClusterDocument) AfterRestore() {
 	d.Failover = nil
 	d.Healing.Leaving = Leaving{}
@@ -191,8 +191,8 @@ func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uin
 	return doc, revision, nil
 }
 
-// Change edits the cluster document. After a concurrent change, edit is called again with the newer
-// document. If edit fails, nothing changes. The directory is updated to match.
+// Change edits the stored cluster document, and updates ms to match. After a concurrent change,
+// edit is called again with the newer document. If edit fails, nothing changes.
 func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
 	for {
 		doc, revision, err := ms.Read(ctx)
@@ -226,8 +226,9 @@ type StoredThrottle struct {
 	Instead cluster.Throttle `json:"instead"`
 }
 
-// The cluster document records the location of saved changes for a limited time. The files stay
-// until somebody deletes them.
+// These constants limit the age and number of the entries in [ClusterDocument].Saved and
+// [ClusterDocument].Deleted. Each entry points to files on a node's machine, which stay when the
+// entry is dropped.
 const (
 	savedRetention = 7 * 24 * time.Hour
 	maxSaved       = 100
@@ -246,9 +247,8 @@ func (d *ClusterDocument) RecentlyDeleted(now time.Time) []cluster.DeletedDocume
 
 // RecordDeleted records that some documents were deleted, and which file lists their keys.
 //
-// It also records where the documents might still be found. For that, the caller names the other
-// nodes that had copies of the documents' vbuckets. If whole copies of the bucket's vbuckets were
-// recently saved to files from those nodes, the record points to these files.
+// The record also points to any recent [cluster.SavedChanges] that may still contain the documents.
+// To find those, it needs holders: the other nodes that had copies of the documents' vbuckets.
 func (ms *Members) RecordDeleted(ctx context.Context, holders []string, deleted cluster.DeletedDocuments) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		deleted.Copies = slices.DeleteFunc(doc.RecentlySaved(deleted.At), func(s cluster.SavedChanges) bool {

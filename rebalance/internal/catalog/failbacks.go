@@ -14,9 +14,9 @@ type Failback struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
-// ExpectFailback records that a node has lost active vbuckets in a crash, and should get them back:
-// see [Healing.AddFailback]. It also adds the crash to the node's count of crashes, unless the node
-// was already waiting to get vbuckets back.
+// ExpectFailback records that a node's actives were demoted after a crash, and should be moved back
+// to it: see [Healing.AddFailback]. It also counts the crash, but only once, however many buckets
+// are affected.
 func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	waiting := len(h.FailbackNodes())
 	h.AddFailback(demoted)

@@ -27,7 +27,7 @@ const (
 	PartialFailover FailoverKind = "partial"
 )
 
-// Failover is a failover as it is carried out and stored.
+// Failover is the stored record of a failover in progress: the request, and what started it.
 type Failover struct {
 	cluster.FailoverRequest
 

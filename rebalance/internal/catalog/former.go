@@ -8,9 +8,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// These constants limit how many [FormerAgent] records are kept, for each node and in total. The
-// same limits apply to [FormerEngine] records. Without them, the records of addresses that never
-// respond again would pile up.
+// These constants limit how many [FormerAgent] and [FormerEngine] records are kept, for each node
+// and in total. A record is normally removed once the old address has been reached, so those of
+// dead machines would otherwise pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
 // FormerAgent is an agent that may not have been notified yet that its node no longer uses it.
@@ -68,7 +68,9 @@ func (d *ClusterDocument) AbandonEngine(was cluster.Node, buckets []store.Bucket
 	d.OldStreams = streams
 }
 
-// appendLimited appends an entry, and drops the oldest one if there are too many.
+// appendLimited appends an entry, and drops the oldest entries as necessary to stay within
+// [maxFormersPerNode] and [maxFormers]. The function sameNode selects the entries that belong to
+// the new entry's node.
 func appendLimited[T any](list []T, entry T, sameNode func(T) bool) []T {
 	count := 0
 	for _, other := range list {

@@ -32,9 +32,9 @@ func (l Leaving) Emptying() []string {
 	return l.Nodes
 }
 
-// From returns the nodes whose data should be moved away in one bucket, given the bucket's current
-// servers. It returns nil if the rebalance doesn't cover the bucket, or if some node that is to
-// receive the data isn't one of the bucket's servers yet.
+// From returns the nodes that the given bucket should be moved off. It returns nil if the rebalance
+// doesn't cover the bucket. It also returns nil until the bucket's servers include every node in
+// Keep, since those nodes are to receive the data.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if (len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket)) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

@@ -107,7 +107,8 @@ func (ms *Members) Latest() *ClusterDocument {
 	return cmp.Or(ms.latest, &ClusterDocument{})
 }
 
-// Follow updates the directory from a document, unless it has seen a newer revision.
+// Follow updates the in-memory list of members from a cluster document. It ignores the document if
+// ms already has that revision or a newer one.
 func (ms *Members) Follow(doc *ClusterDocument, revision uint64) {
 	ms.mu.Lock()
 	newer := revision > ms.revision
@@ -328,7 +329,8 @@ func (ms *Members) RecordFailover(ctx context.Context, request Failover, also fu
 	})
 }
 
-// AwaitedBy is [Healing.AwaitedBy] for the current members.
+// AwaitedBy returns the failed-over nodes that the bucket is waiting for, according to the latest
+// cluster document. See [Healing.AwaitedBy].
 func (ms *Members) AwaitedBy(doc store.BucketDoc) []string {
 	return ms.Latest().Healing.AwaitedBy(doc, settings.NamesOf(ms.FailedOver()))
 }
@@ -351,10 +353,11 @@ func (ms *Members) MayDiscard(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := ms.Member(name); return m.DiscardDiverged })
 }
 
-// EndDiscard is called when a rebalance has completed some buckets. It withdraws, for these
-// buckets, the operator's permission to delete the given nodes' diverged copies. Once a node's
-// permission has been withdrawn for every bucket, it is removed altogether. So that EndDiscard can
-// tell when that is, the last argument must list the cluster's remaining buckets.
+// EndDiscard records that a rebalance has finished the given buckets, which uses up the operator's
+// permission to delete the given nodes' diverged copies in them.
+//
+// The last argument must list all other buckets of the cluster, so that EndDiscard can clear a
+// node's permission once no bucket is left.
 func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -376,8 +379,8 @@ func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []stri
 	})
 }
 
-// WithdrawDiscard withdraws the permission to delete the nodes' diverged copies in all buckets,
-// because the copies have changed since the permission was given.
+// WithdrawDiscard cancels, for all buckets, an operator's permission to delete the given nodes'
+// diverged copies. Call it before an action that changes what data the deletion would lose.
 func (ms *Members) WithdrawDiscard(ctx context.Context, nodes []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -395,7 +398,8 @@ func (d *ClusterDocument) Discard(i int, may bool) {
 	d.Discarded = slices.DeleteFunc(slices.Clone(d.Discarded), func(at discarded) bool { return at.Node == d.Members[i].Name })
 }
 
-// Discarding returns the nodes whose diverged copies of a bucket may be deleted.
+// Discarding returns the nodes on which an operator has allowed the bucket's diverged copies to be
+// deleted.
 func (ms *Members) Discarding(ctx context.Context, bucket string) (nodes []string, err error) {
 	doc, _, err := ms.Read(ctx)
 	for _, m := range doc.Members { // including nodes that leave the bucket

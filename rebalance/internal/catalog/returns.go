@@ -19,31 +19,33 @@ type PendingReturn struct {
 	Since time.Time `json:"since"`
 	// Earlier counts the node's automatic failovers in the preceding 24 hours.
 	Earlier int `json:"earlier,omitempty"`
-	// Planned means that the failover was part of a handover.
+	// Planned means that the node was failed over because of a planned shutdown, rather than a
+	// failure.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets that are left out when the node is added back. A bucket is listed
-	// if the node wasn't serving it, if the failover skipped it, or if the node has already
-	// rejoined it.
+	// Without lists the buckets to skip when the node is added back: those that it wasn't serving,
+	// those that its failover skipped, and those that it has already rejoined.
 	//
-	// An older manager can safely take over: every release that adds nodes back automatically
-	// preserves this list, and keeps the node's copies of these buckets.
+	// Downgrading the manager is safe, because every release that adds nodes back automatically
+	// respects this list.
 	Without []string `json:"without,omitempty"`
-	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
+	// Emptied lists the ephemeral buckets whose data on the node is gone because its engine has
+	// exited. There is no point in waiting for the node to recover their lost writes.
 	Emptied []string `json:"emptied,omitempty"`
 	// AwaitsRebuild means that the node has to wait for the rebuild of replicas to end, instead of
 	// having the rebuild stopped so that it can be added back. That is the case if the rebuild has
 	// already been stopped for this node once, or if the node no longer has its data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
-	// Known has the timestamps of the data losses and saves of diverged changes that were already
-	// on record when the node was failed over. Any loss or save that isn't listed must have
-	// happened later: see [PendingReturn.Precedes].
+	// Known has the timestamps of the data losses and [cluster.SavedChanges] that were already on
+	// record when the node was failed over. [PendingReturn.Precedes] uses it to tell those apart
+	// from later ones, without comparing clocks.
 	Known []time.Time `json:"known,omitempty"`
 }
 
-// Precedes reports whether the node's failover happened before a data loss, or before a save of
-// diverged changes. That event is identified by its timestamp. The timestamp may come from another
-// manager's clock, so it isn't compared with the time of the failover. Instead, the event counts as
-// later unless Known lists it.
+// Precedes reports whether the node was failed over before the data loss or [cluster.SavedChanges]
+// with the given timestamp.
+//
+// The timestamp may come from another manager's clock, so Precedes doesn't compare times. It checks
+// p.Known, which lists the events that were on record at the failover.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover or a crash of a node.
@@ -55,7 +57,8 @@ type pastFailover struct {
 // At most maxFailovers failovers are remembered, each for a day.
 const maxFailovers = 256
 
-// ExpectReturn records the automatic failover of a node.
+// ExpectReturn records that a node has been failed over automatically, and should be added back
+// when it recovers.
 func (h *Healing) ExpectReturn(pending PendingReturn) {
 	h.Past = slices.DeleteFunc(slices.Clone(h.Past), func(p pastFailover) bool { return pending.Since.Sub(p.At) > 24*time.Hour })
 	pending.Earlier = 0
@@ -74,12 +77,12 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
-// AwaitedBy returns those of the given failed-over nodes that are still part of a bucket, and may
-// serve it whenever they are up. That can be so for two reasons:
+// AwaitedBy returns the failed-over nodes that haven't been removed from the given bucket, and may
+// safely serve it when they come back. There are two cases:
 //
-//   - The node's failover has skipped this bucket, which is now waiting for the node to come back.
-//   - The node is known to have lost its copies of the bucket, but hasn't been removed from the
-//     bucket yet. It is safe to let it serve, because it has no outdated data.
+//   - The bucket couldn't be failed over safely, so it has kept its map.
+//   - The bucket is ephemeral and the node's engine has exited, so the node has no outdated data to
+//     serve.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)
@@ -87,8 +90,8 @@ func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	})
 }
 
-// HandedOver returns the nodes that have left a bucket in a handover, and have yet to complete
-// their return to it.
+// HandedOver returns the nodes that were failed over in the given bucket for a planned shutdown,
+// and haven't fully rejoined it yet.
 func (h *Healing) HandedOver(bucket string) (nodes []string) {
 	for _, p := range h.Returns {
 		if p.Planned && !slices.Contains(p.Without, bucket) {
@@ -101,7 +104,7 @@ func (h *Healing) HandedOver(bucket string) (nodes []string) {
 // Expects reports whether a node's return is pending.
 func (h *Healing) Expects(node string) bool { return h.Return(node).Node != "" }
 
-// Return returns a node's pending return, which is zero if there is none.
+// Return looks up the node's [PendingReturn]. The result is the zero value if there is none.
 func (h *Healing) Return(node string) PendingReturn {
 	if i := slices.IndexFunc(h.Returns, func(r PendingReturn) bool { return r.Node == node }); i >= 0 {
 		return h.Returns[i]
@@ -117,12 +120,11 @@ func (h *Healing) EndReturn(node string) {
 	}
 }
 
-// CancelReturn is called after an operator's command about a node. It ends the node's pending
-// return, so that the node is no longer added back automatically.
+// CancelReturn deletes the node's [PendingReturn], so that the manager doesn't add the node back
+// automatically after an operator has taken charge of it.
 //
-// There is one exception. The node's failover may have skipped one of the given buckets, which is
-// now waiting for the node to come back. The pending return is the only record of that, so it is
-// kept.
+// It keeps the record if one of the given buckets is still waiting for the node, because
+// [Healing.AwaitedBy] depends on it.
 func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) {
 	waits := func(doc store.BucketDoc) bool { return d.Healing.AwaitedBy(doc, []string{node}) != nil }
 	if i := d.index(node); i < 0 || d.Members[i].Membership == cluster.Active || !slices.ContainsFunc(buckets, waits) {
@@ -138,10 +140,9 @@ func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	}
 }
 
-// SortReturn puts the end of a node's latest failover incident into chronological order. It only
-// sorts the steps since the given time at which the node came back. These can be out of order,
-// because some of them aren't recorded until the node is added back. The step for the failover
-// itself, and all earlier steps, stay where they are.
+// SortReturn sorts by time the events in a node's latest failover [cluster.Incident] that have
+// happened since the node came back. They can be out of order, because some aren't recorded until
+// the node is added back.
 func (h *Healing) SortReturn(node string, back, now time.Time) {
 	i, steps := h.lastFailover(node)
 	for last, step := range slices.Backward(steps) {
