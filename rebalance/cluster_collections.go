@@ -48,10 +48,10 @@ func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collectio
 // EditCollection sets the maximum TTL of a collection. If the bucket or the collection doesn't
 // exist, the error wraps store.ErrNotFound. Since 1.1.
 //
-// It fails with [ErrInvalidSetting] if the change would make documents expire too early when a
-// vbucket is later copied to another node. For example, suppose that a collection was created with
-// a limit of one hour, which was then raised to one day. It can't go back to one hour, because a
-// new copy would apply that limit even to the documents that were written to last a day.
+// Engines apply the maximum TTL to replicated documents too, so some changes would make documents
+// expire early in a new replica. Such a change fails with [ErrInvalidSetting]. In particular, once
+// a collection's limit has been raised, it can't return to the exact value that the collection was
+// created with.
 func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.SetMaxTTL(collection.Name, collection.MaxTTL) })
 }

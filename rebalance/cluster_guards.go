@@ -17,9 +17,9 @@ import (
 )
 
 // This file checks a configuration before it is written to the store, because a wrong configuration
-// could take a working cluster offline. If it gives a member a new address, the manager makes the
-// engine at the old address stop serving clients. That is harmful if the configuration is just
-// outdated, or was meant for another cluster.
+// could take a working cluster offline. For example, an outdated configuration may list the wrong
+// address for a member. The manager would conclude that the member has moved, and make its real
+// engine stop serving clients.
 
 // openStore checks the configuration against the store, and returns the store's bucket records. It
 // fails if the configuration seems to be meant for another cluster, or gives a new address to a
@@ -46,29 +46,29 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	return documents, checkNewAddresses(ctx, *config, documents)
 }
 
-// owner tracks whether the store has been shown to belong to the caller's cluster, rather than to
-// some other cluster. [Cluster.Reconcile] changes nothing until it has.
+// owner tracks whether the store has been shown to belong to the caller's cluster.
+// [Cluster.Reconcile] changes nothing until it has.
 //
-// [Open] can't make this check mandatory, because even the right store may not match the
-// configuration. For example, all the nodes in a standby's configuration may have been replaced by
-// the time that standby becomes the leader.
+// [Open] can't simply reject a store whose members don't match the configuration, because the
+// configuration may be outdated. For example, all nodes may have been replaced while a standby was
+// waiting to become the leader.
 type owner struct {
 	isProved   bool
 	configured []Node
-	// refused and retry rate-limit the check for whether the nodes passed to Reconcile hold this
-	// store's data. That check has a side effect: it creates the store's buckets on those nodes.
-	// The field refused is the last list of nodes on which no data was found, and retry is the
-	// earliest time to check the same list again.
+	// The field refused is the last list of nodes that were searched in vain for this store's data,
+	// and retry is the earliest time to search them again. Searches are rate-limited because they
+	// create buckets: an engine only reports data for a bucket that it has loaded.
 	refused []Node
 	retry   time.Time
 }
 
 const ownerRetryInterval = 30 * time.Second
 
-// ownerOf makes the first check of whether the store belongs to the caller's cluster. It does if
-// config.Name matches the cluster name in the store, or if the store doesn't describe a cluster
-// yet. Call ownerOf before the configuration is written to the store, because the two names always
-// match afterwards.
+// ownerOf returns the initial [owner] state. The store is accepted as the caller's if its cluster
+// name matches config.Name, or if it doesn't describe a cluster yet.
+//
+// Call ownerOf before the configuration is written to the store, because the two names always match
+// afterwards.
 func ownerOf(ctx context.Context, config Config) (owner, error) {
 	err := nodes.CheckOwner(ctx, config.Store, config.Name, nil)
 	if errors.Is(err, ErrForeignStore) {
@@ -117,10 +117,6 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 
 // hasMemberAt reports whether one of the given nodes has the same address as a member in the store.
 // That is evidence that the store belongs to the caller's cluster.
-//
-// It ignores members that [Open] may just have copied into the store, because those would match
-// even in the wrong store. These are the members that are listed in the configuration, but aren't
-// used by any of the store's buckets.
 func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {
@@ -128,6 +124,8 @@ func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	}
 	return slices.ContainsFunc(c.members.All(), func(m Node) bool {
 		isUsed := len(docs) == 0 || slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
+		// [Open] copies the configured nodes into the store, so they would match even in the wrong
+		// store. Count such a member only if a bucket uses it.
 		counts := isUsed || !slices.Contains(c.members.Latest().Configured, m)
 		return counts && slices.ContainsFunc(given, func(n Node) bool { return n.Addr == m.Addr })
 	}), nil

@@ -23,11 +23,11 @@ import (
 // This takes several rounds of moves, and the report lists the bucket once for each round. If the
 // rebalance fails or is stopped, replicas may be missing until the next rebalance.
 //
-// The call or the rebalance fails with [ErrCopiesInDoubt] if your choice may lose documents. That
-// is the case if the chosen copy is unreadable, or if the right documents may be on a copy that has
-// left the vbucket's chain. Set choice.AllowLoss to go ahead anyway. [Status].Deleted then says
-// where to find the keys of the deleted documents. Even with AllowLoss, you can't choose an
-// unreadable copy while a good copy is in sync.
+// The call or the rebalance fails with [ErrCopiesInDoubt] if your choice may lose documents.
+// [CopyChoice].AllowLoss describes those cases, and lets you accept the loss.
+//
+// If you keep a damaged copy, its unreadable documents are deleted, and [Status].Deleted says where
+// to find their keys. You can't keep a damaged copy while a good copy is in sync.
 //
 // KeepCopy also fails:
 //

@@ -269,10 +269,9 @@ func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.Rolling
 	})
 }
 
-// SetReplacement tells the manager that the caller is replacing or retiring machines. Until the
-// replacement is over, the manager refuses any machine that asks for permission to shut down: see
-// [cluster.Replacement]. The record appears in [Status].Replacement. Pass the zero value to clear
-// it.
+// SetReplacement records that the caller is replacing or retiring machines, so that the manager
+// won't approve the shutdown of any machine meanwhile: see [cluster.Replacement]. The value appears
+// in [Status].Replacement. Pass the zero value when the work is done.
 func (c *Cluster) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
 	return c.change(ctx, func(ctx context.Context) error {
 		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {

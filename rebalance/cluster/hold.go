@@ -144,9 +144,9 @@ func (e *OrphanedData) cause() string {
 // HalfBuilt means that every remaining copy of a vbucket is incomplete, because it never finished
 // receiving its first DCP snapshot. There is no way to tell which documents are missing.
 //
-// To accept the loss, fail over the nodes that had the complete data, with
-// [FailoverRequest].AllowUnsafe set. If those nodes are up again, use rebalance.Cluster.Promote
-// instead.
+// To accept the loss, fail over the nodes that went down with the complete data, and set
+// [FailoverRequest].AllowUnsafe. If those nodes have come back without the data, use
+// rebalance.Cluster.Promote instead.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.

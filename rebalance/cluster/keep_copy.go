@@ -14,10 +14,11 @@ type CopyChoice struct {
 	// Confirm must be set for the choice to be carried out. It accepts that the other nodes' copies
 	// of these vbuckets will be deleted, and rebuilt from the chosen copies.
 	Confirm bool `json:"confirm,omitempty"`
-	// AllowLoss lets the choice go ahead even if it may lose data in one of these ways:
-	//   - The chosen copy has unreadable documents. Those documents are deleted.
-	//   - A copy that has left the vbucket's chain may be the one with the correct documents. That
-	//     copy is abandoned.
+	// AllowLoss lets rebalance.Cluster.KeepCopy proceed even if it may lose data in one of these
+	// ways:
+	//   - The copy to keep has unreadable documents, which will be deleted.
+	//   - The correct documents may be on a node that has left the vbucket's chain. That node's
+	//     copy won't be used.
 	//
 	// Since 1.0.
 	AllowLoss bool `json:"allow_loss,omitempty"`
@@ -54,6 +55,6 @@ var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 var ErrChoiceNotConfirmed = errors.New("this needs confirmation")
 
 // ErrNotInSync means that rebalance.Cluster.KeepCopy was refused, because the manager could not
-// confirm that a replica has caught up with its active. This applies to every replica of the
-// affected vbuckets, not just to the copy that you chose to keep.
+// confirm that a replica has caught up with its active. KeepCopy requires all replicas of the
+// affected vbuckets to have caught up, even those that it will replace.
 var ErrNotInSync = errors.New("may not be in sync")

@@ -23,9 +23,8 @@ type NodeTakenError struct {
 	// Cluster and UUID identify the cluster that the node belongs to. Cluster is its name, and is
 	// empty if the name is not known.
 	Cluster, UUID string
-	// Left means that the node has left this manager's cluster for the other one. The other cluster
-	// took the node over during a recovery or with rebalance.Cluster.Adopt, and is this cluster's
-	// successor.
+	// Left means that the node used to belong to this manager's cluster. A successor cluster has
+	// since taken the node over, during a recovery or with rebalance.Cluster.Adopt.
 	Left bool `json:",omitempty"`
 	// CouchbaseServer means that the node is managed by Couchbase Server. Shearpin can't take over
 	// such a node.
@@ -107,8 +106,8 @@ type StoreOlderError struct {
 	// Published is the version of the map that the node hands out to clients, and Stored is the
 	// version in the store.
 	//
-	// Sometimes it is one of the node's vbucket copies, and not its map, that shows the store to be
-	// outdated. VB is then that vbucket, and Published is zero.
+	// If the newer state was found in a vbucket rather than in the node's map, VB is that vbucket,
+	// and Published is zero.
 	Published, Stored store.Version
 	VB                uint16
 	// Rival means that the newer state comes from another manager, which is still running and

@@ -133,9 +133,9 @@ const (
 	// NodeSlow means that the node is still sending data, but hasn't answered a request for as long
 	// as the timeout [Limits].Frozen. The node counts as up.
 	NodeSlow NodeProblem = "slow"
-	// NodeWarmingUp means that the node is loading a bucket from disk. Such a node normally counts
-	// as down. The exception is a node that is about to join or rejoin the cluster, and is already
-	// serving its other buckets.
+	// NodeWarmingUp means that the node is loading a bucket from disk. The node counts as down if
+	// it is supposed to be serving that bucket. It can count as up if it is loading the bucket in
+	// preparation for joining or rejoining the cluster.
 	NodeWarmingUp NodeProblem = "warming_up"
 	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a
 	// restart, until the manager has created the bucket again.

@@ -43,9 +43,8 @@ type JanitorBucketReport struct {
 	// Discarded lists the diverged copies that were deleted, as allowed by
 	// rebalance.DiscardDiverged.
 	Discarded map[uint16][]string `json:"discarded,omitempty"`
-	// KeptChanges has an entry for each copy in Kept, and DiscardedChanges for each copy in
-	// Discarded. An entry counts the changes that only the copy has, and those that only its active
-	// has.
+	// KeptChanges and DiscardedChanges say how far the copies in the fields Kept and Discarded have
+	// diverged from their actives, with one entry per copy.
 	KeptChanges      Divergence `json:"kept_changes,omitempty"`
 	DiscardedChanges Divergence `json:"discarded_changes,omitempty"`
 	// Losses are changes that may be missing because every node that had them was killed and
@@ -215,10 +214,12 @@ type UnsafeFailover struct {
 	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack
 	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
-	// HandedOver lists, by bucket, the nodes that may still have old copies of the vbuckets that
-	// would be lost. These nodes moved their actives to other nodes and then shut down cleanly, so
-	// their copies lack every write since then. If the failover goes ahead, the vbuckets fall back
-	// to those old copies when the nodes return.
+	// HandedOver lists, by bucket, the nodes that may still have old copies of the vbuckets in
+	// Lost. These nodes shut down cleanly after moving their actives to the nodes that would now be
+	// failed over.
+	//
+	// If the failover goes ahead, the old copies become active when their nodes return, and all
+	// writes since the move are lost.
 	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
@@ -252,25 +253,23 @@ type PossibleLoss struct {
 	// Since is the start of the period from which changes may be missing. It is [Unwatched] (the
 	// Unix epoch) if the start is unknown.
 	//
-	// In a loss reported by an earlier release, Since may be the zero time. The changes at risk are
-	// then those made just before the copies were lost, or after they were cut off.
+	// An earlier release may report the zero time, which means that the period began at about the
+	// time when the nodes with the data failed or became unreachable.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed. It is zero if the loss hasn't happened yet, as in the
 	// error of a failover that was refused.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that only the latest durable writes are at risk, because each vbucket would keep
-	// a copy that is in sync. Even that copy may lack a durable write: the copies being failed over
-	// form a majority of the chain, so they can acknowledge a write without it. To accept this
-	// risk, set [FailoverRequest.RiskDurable].
+	// InSync means that each vbucket would keep an in-sync copy after a failover, so only the
+	// latest durable writes are at risk. The nodes to be failed over form a majority, and may have
+	// acknowledged such writes on their own. To accept this risk, set
+	// [FailoverRequest.RiskDurable].
 	//
-	// InSync is only set if the loss is a prediction, not once it has happened.
+	// InSync is always false for a loss that has already happened.
 	InSync bool `json:"in_sync,omitempty"`
-	// Reason explains the loss in cases where the vbucket map suggests that nothing should be
-	// missing. Otherwise it is empty. For example, an active may still count acknowledgements from
-	// copies that have left its chain. It can then commit a durable write that hasn't reached the
-	// replicas in the map.
+	// Reason explains the loss if its cause isn't evident from the vbucket map, for example because
+	// an operator chose to keep a damaged copy. Otherwise it is empty.
 	Reason string `json:"reason,omitempty"`
 	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were
 	// recreated empty.

@@ -315,13 +315,13 @@ type Replacement struct {
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 
-// RollingRestart records that a program is restarting all engines, one after another. The manager
-// doesn't carry out the restart. It uses the record to keep other machines from shutting down at
-// the same time. While the restart is unfinished:
+// RollingRestart tells the manager that an external tool is restarting all engines, one after
+// another. The manager uses this record to avoid having two machines down at once. While the
+// restart is unfinished:
 //
-//   - A machine that asks the manager for permission to shut down doesn't get it.
-//   - A node that wants to move its actives away before it stops may have to wait. It waits while
-//     the restart has a node out of the map, or while an operator's rebalance is running.
+//   - The manager refuses when a machine asks for permission to shut down.
+//   - A node that wants to move its actives away before it stops must wait while another node is
+//     failed over for the restart, or while an operator's rebalance is running.
 type RollingRestart struct {
 	// Unfinished means that a rolling restart has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`

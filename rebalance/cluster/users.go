@@ -30,8 +30,8 @@ type Users struct {
 	// Behind lists the nodes that haven't confirmed the latest change to the accounts, each with
 	// the reason. These nodes may still accept old passwords and roles.
 	//
-	// A change is only taken into account here once the call that made it has returned. A
-	// failed-over node is only listed while it still serves a bucket.
+	// Behind ignores a change while the call that makes it is still running. It omits failed-over
+	// nodes, unless their engines still have a bucket.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

@@ -339,9 +339,8 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		"and so do the other settings if all engines had restarted; check them")
 }
 
-// standalone implements "buckets adopt --standalone", for when no manager is running. It opens the
-// store named in the configuration file, and recovers the bucket's map from the nodes in this
-// process.
+// standalone implements "buckets adopt --standalone", for when no manager is running. The command
+// opens the store itself, and recovers the bucket's map by querying the nodes.
 func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	file, err := config.Load(c.path())
 	if err != nil {

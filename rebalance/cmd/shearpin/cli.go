@@ -175,9 +175,9 @@ func run(args []string, s streams) int {
 func (c *commandLine) run(s streams) int {
 	e := effectOf(c.chosen)
 	if e == serves || e == handsOver {
-		// Ignore output errors for these commands. A service should keep running even if its log
-		// can't be written. And a command that has moved this machine's actives to other nodes must
-		// still exit with success, because the caller only reboots the machine if it does.
+		// Ignore output errors, so that a service keeps running even if its log can't be written.
+		// Likewise, a successful "engine --hand-over" must exit with status 0, or the tool that ran
+		// it would not go on to reboot the machine.
 		outliveReaders()
 		return c.chosen.run(s.unchecked())
 	}

@@ -95,9 +95,10 @@ func (f *managerFlags) identify(ctx context.Context, timeout time.Duration) (clu
 // cluster folder, and not through the variable SHEARPIN_CONTROL.
 type needingFiles interface {
 	// files returns the path of the configuration file or cluster folder that the command will
-	// read, in the form that --config accepts. It also returns the flags with which the user can
-	// select a different cluster. If that list is nil, this invocation reads no files, and honours
-	// SHEARPIN_CONTROL like other commands.
+	// read, in the form that --config accepts, and the flags that select a different cluster.
+	//
+	// Some commands only read files with --standalone. Without that flag, files returns "" and nil,
+	// and SHEARPIN_CONTROL applies as usual.
 	files() (config string, choosing []string)
 }
 
@@ -150,8 +151,9 @@ func (c *commandLine) checkVariable(ctx context.Context, s streams) error {
 	return nil
 }
 
-// compareClusters checks that SHEARPIN_CONTROL refers to the same cluster as the configuration
-// files that the command reads. It returns an error if they differ, or if it can't tell.
+// compareClusters checks that two managers belong to the same cluster: the one whose address is in
+// SHEARPIN_CONTROL, and the one in the configuration files. It returns an error if the clusters
+// differ, or if it can't tell.
 func compareClusters(ctx context.Context, variable, own *managerFlags) error {
 	if own.choice().hasControl(variable.Control) {
 		return nil
@@ -178,9 +180,9 @@ func (at clusterChoice) hasControl(where string) bool {
 		return false
 	}
 	url := strings.TrimSuffix(where, "/")
-	// A file in a generated cluster folder was written for another machine. Its socket path and
-	// listen address may belong to a different cluster on this machine, so a match would prove
-	// nothing. Only compare the managers' remote URLs.
+	// A configuration in a folder from "shearpin init" is meant for another machine. On this
+	// machine, its socket path and listen address may lead to a different cluster's manager. So
+	// compare only the managers' remote URLs.
 	if at.folder != "" {
 		return slices.Contains(remoteManagers(c), url)
 	}

@@ -2,25 +2,21 @@ package main
 
 import "slices"
 
-// effect classifies a command by what it does to the cluster, such as only reading from it or
-// deleting data. The class determines how strictly these mishaps are treated:
-//
-//   - A flag is given an empty value.
-//   - The command's output can't be written.
-//   - SHEARPIN_CONTROL may name a different cluster from the configuration files that the command
-//     uses.
+// effect classifies a command by what it does, such as reading from the cluster or deleting data.
+// Commands that can do more harm get stricter safety checks. For example, if it is unclear which
+// cluster the user means, a command that makes changes fails, whereas one that reads prints a
+// warning.
 type effect int
 
 const (
-	// changes is the effect of a command that alters a cluster or its machines. It is the default,
+	// The value changes marks a command that alters a cluster or its machines. It is the default,
 	// so that a newly added command gets all the safety checks.
 	changes effect = iota
 	// destroys is the effect of a command that changes the cluster, and may delete or overwrite
 	// documents.
 	destroys
-	// handsOver is the effect of a command that prepares this machine for a shutdown. It asks the
-	// manager whether the local engine may stop, and the manager may first move the node's actives
-	// to other nodes. The caller uses the exit status to decide whether to reboot the machine.
+	// handsOver marks a command that prepares this machine for a shutdown, by asking the manager to
+	// move the node's actives away. Its exit status says whether the machine may be rebooted.
 	handsOver
 	// saves is the effect of a command that writes files on this machine. It may read from the
 	// cluster, but doesn't change it.

@@ -117,10 +117,11 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// call decides how to ask the manager to move this node's actives away before its engine stops: see
-// [handover.Kind]. What matters is whether the engine will stop even if the manager refuses, as it
-// does when systemd runs this command from ExecStop. The user can say so with --certain. Otherwise,
-// it is inferred from the environment variables that systemd and Kubernetes set.
+// call returns the request that asks the manager to move this node's actives away. The request's
+// [handover.Kind] tells the manager whether a refusal would keep the engine from stopping.
+//
+// Unless the user specifies that with --certain, call infers it from the environment variables that
+// systemd and Kubernetes set.
 func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
 	switch {
@@ -132,13 +133,13 @@ func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	return handover.Call{Kind: handover.Permission}
 }
 
-// These are the timeouts for --hand-over if the user asks for no limit.
+// These timeouts apply to --hand-over if --timeout is 0 or infinity.
 //
 // longestHandover applies if the engine will keep running until the manager lets it stop.
 //
-// longestCertainStop applies if the engine may be stopped regardless, as in a stop hook. The
-// command may then use almost all of its time, so this timeout must be shorter than the systemd
-// unit's TimeoutStopSec, after which systemd kills the engine.
+// longestCertainStop applies if the engine may be stopped regardless, as in a stop hook. It must be
+// shorter than the systemd unit's TimeoutStopSec, or systemd could kill the engine in the middle of
+// the handover.
 const (
 	longestHandover    = time.Hour
 	longestCertainStop = 9 * time.Minute

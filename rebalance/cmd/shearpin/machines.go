@@ -65,9 +65,9 @@ func awaitYes(s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
-// prepare changes the cluster folder by calling the given function, after taking a snapshot that
-// can undo the change. When the command ends, [folderFlags.withLock] rolls the folder back to that
-// snapshot, unless the plan has changed a machine or was printed as a script.
+// prepare takes a snapshot of the cluster folder, and then calls the given function to edit the
+// folder. The snapshot lets [folderFlags.withLock] undo the edits if the command stops before
+// applying them to any machine.
 func (f *planFlags) prepare(write func() error) error {
 	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err

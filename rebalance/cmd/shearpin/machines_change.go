@@ -146,8 +146,8 @@ func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	return c.execute(plan, s)
 }
 
-// startPlan returns the plan for a request that retires no machine and changes no manager. Such a
-// request adds nodes, or renews the certificates of the hosts that are already running.
+// startPlan returns the plan that sets up and starts newly added hosts. If c.renew is set, the plan
+// also renews the certificates of the running hosts.
 func (c *hostChange) startPlan(cluster *layout.Cluster, added, running []layout.Host, s streams) *deploy.Plan {
 	if c.renew {
 		return deploy.For(cluster, c.Folder).StartPlan(added, running)
@@ -172,9 +172,11 @@ func warnOfAutoFailover(c *layout.Cluster, s streams) {
 }
 
 // certify records the machines' extra addresses, and sets c.renew if they call for new
-// certificates. It returns an error if the machines couldn't use the certificates that would be
-// issued. The last argument is the result of [hostChange.alter]: whether the request retires
-// machines or changes the managers.
+// certificates. It fails if the request conflicts with an unfinished replacement of the CAs or
+// secrets.
+//
+// The last argument says whether the request retires machines or changes the managers. Such a
+// request can't also change an existing machine's addresses.
 func (c *hostChange) certify(cluster *layout.Cluster, changes bool) error {
 	renew, err := cluster.SetAddresses(c.addresses)
 	if err != nil {

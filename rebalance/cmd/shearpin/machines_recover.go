@@ -27,9 +27,9 @@ func (c *machinesRecoverCommand) validate() error {
 	return c.planFlags.validate()
 }
 
-// declare returns the cluster as it will be after the recovery: as the cluster folder describes it,
-// but without the lost machines. It doesn't write to the folder. The boolean result is true for a
-// new recovery, and false if the command repeats an earlier one.
+// declare marks the machines on the command line as lost, and returns the resulting description of
+// the cluster. It changes no files. The boolean result is true for a new recovery, and false if the
+// command resumes an unfinished one.
 func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool, err error) {
 	change := hostChange{planFlags: c.planFlags}
 	if err := change.parse("machine", c.New, c.Addresses); err != nil {
@@ -55,9 +55,9 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	plan := deploy.For(cluster, c.Folder).ChangePlan()
-	// A new recovery begins by finding out what data it would lose. That must happen before the
-	// recovery writes a new password to the cluster folder, so do it now, even with --script. The
-	// script would only run after the password has changed.
+	// Find out what data a new recovery would lose. Do that right away, even if --script asks us to
+	// print the other steps instead of running them. The forecast must come before the new
+	// password, which this command generates in either case.
 	if begins {
 		var forecast strings.Builder
 		captured := s

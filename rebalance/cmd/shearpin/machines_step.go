@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// These subcommands are helpers for the shell scripts that carry out plans. A script runs a command
-// on one of the machines, and pipes the output to one of these subcommands, which makes a decision
-// based on it.
+// These subcommands are helpers for the shell scripts that "shearpin machines" generates. A script
+// pipes the output of a remote command into one of them, to do work that is awkward in the shell,
+// such as parsing JSON.
 type (
 	machinesStepCommand struct {
 		CheckNodes checkNodesCommand `cmd:"" help:"Fail if the cluster has unexpected nodes."`

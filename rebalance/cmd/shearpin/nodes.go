@@ -34,8 +34,8 @@ type changedMember struct {
 	Changed bool `json:"changed"`
 }
 
-// changedSince returns a command's output for a node. It detects a change by comparing the node
-// with the list of members that was fetched before the command ran.
+// changedSince returns a node's current settings, and whether they differ from those in an earlier
+// list of members.
 func changedSince(before []rebalance.Member, now rebalance.Member) changedMember {
 	return changedMember{now, !slices.Contains(before, now)}
 }
@@ -110,10 +110,6 @@ func (c *nodesAddCommand) run(s streams) int {
 }
 
 // add adds the node to the cluster, and reports whether it was already a member.
-//
-// The manager only accepts an existing node if all of its settings match the request, including
-// those that the command line omits. With --if-not-exists, omitted settings shouldn't matter. So
-// after a refusal, add itself compares just the settings that were given.
 func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member rebalance.Member, existed bool, err error) {
 	find := func() (rebalance.Member, bool) {
 		members, _ := api.Nodes(ctx) // if this fails, the manager's answer to the request counts
@@ -127,6 +123,8 @@ func (c *nodesAddCommand) add(ctx context.Context, api *client.Client) (member r
 	if member, existed = find(); !existed {
 		return member, false, refusal
 	}
+	// The manager refuses to add a node twice unless all settings match, even those that the
+	// command line omits. With --if-not-exists, only the given settings have to match.
 	var found differences
 	found.compare("address", member.Addr, c.node.Addr)
 	found.compare("group", member.Group, cmp.Or(c.node.Group, member.Group))

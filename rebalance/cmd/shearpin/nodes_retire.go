@@ -31,9 +31,13 @@ func (c *nodesRetireCommand) validate() error {
 // rebalance instead.
 const minDowntime = 10 * time.Second
 
-// retirement says what to do next in order to retire nodes: wait for the listed reasons to go away,
-// fail nodes over, remove failed-over nodes, or empty running nodes with a rebalance. At most one
-// field is set. If none is, the nodes have all left the cluster.
+// retirement is the next action to take in order to retire nodes. At most one field is set. If none
+// is, the nodes have all left the cluster.
+//
+//   - waitFor lists reasons to wait.
+//   - failOver lists nodes to fail over.
+//   - remove lists failed-over nodes to remove.
+//   - empty lists running nodes to drain with a rebalance.
 type retirement struct {
 	waitFor, failOver, remove, empty []string
 }
@@ -91,9 +95,9 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 	}
 }
 
-// check checks that the nodes can be retired, without retiring them. If the failover would be
-// refused, it waits instead of failing at once, because a node may be about to return, or an
-// automatic failover may be running.
+// check verifies that the nodes can be retired, without retiring them. If they can't, it keeps
+// trying until c.Timeout has passed, because a node may be about to return, or an automatic
+// failover may be running.
 func (c *nodesRetireCommand) check(s streams) int {
 	api, err := c.client()
 	if err != nil {
@@ -135,8 +139,9 @@ func hasLostVBuckets(status client.Status) bool {
 	})
 }
 
-// isOvertaken reports whether the manager refused a step of the retirement because something else
-// changed the cluster after we read its status, for example by starting a rebalance.
+// isOvertaken reports whether the manager refused a request because the cluster changed after we
+// read its status. For example, somebody else may have started a rebalance, or already removed the
+// node.
 func isOvertaken(err error) bool {
 	return hasCode(err, client.CodeRunning) || hasCode(err, client.CodeFailover) || hasCode(err, client.CodeUnknownNode)
 }

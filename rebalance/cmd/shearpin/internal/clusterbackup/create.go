@@ -74,8 +74,8 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 	return made, errors.Join(unsaved, err)
 }
 
-// CreateOne backs up one bucket into the job's folder. It only uses the manager for information
-// about the bucket, and works even if the manager doesn't answer.
+// CreateOne backs up one bucket into the job's folder. It reads the documents directly from the
+// nodes, so it works even if the manager doesn't answer.
 func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) (backup.Created, error) {
 	var s *settings
 	if status, err := j.status(ctx); err == nil {

@@ -215,8 +215,8 @@ type Bucket[T any] struct {
 // Result describes a backup or a restore.
 type Result[T any] struct {
 	Buckets []Bucket[T] `json:"buckets"`
-	// Settings is the time at which the backup saved the cluster's users and settings. It is zero
-	// if this backup didn't save them, or if this restore didn't restore them.
+	// Settings is the time at which the cluster's users and settings were backed up. It is zero if
+	// the operation didn't include them.
 	Settings time.Time `json:"settings,omitzero"`
 	// Config is the manager's saved configuration. A restore doesn't apply it; that is left to the
 	// operator.

@@ -135,8 +135,8 @@ func (j *Job) source(b plannedBucket) backup.Source {
 
 // checkRoom fails if a bucket's memory quota is too low for the documents in its backup.
 //
-// The operator is expected to raise the quota and repeat the restore, which requires that the
-// bucket exists. So if it doesn't, checkRoom creates it empty before failing, except in a dry run.
+// If that bucket doesn't exist yet, checkRoom creates it empty, so that the operator can raise its
+// quota and try again. A dry run creates nothing.
 func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]

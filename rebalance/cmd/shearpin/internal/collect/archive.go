@@ -27,7 +27,7 @@ var partSize = 32 << 20
 const (
 	// partTimeout is the timeout for one part.
 	partTimeout = 15 * time.Second
-	// concurrentParts is how many parts are collected at the same time.
+	// concurrentParts is how many files of the archive are collected at the same time.
 	concurrentParts = 4
 )
 
@@ -125,8 +125,8 @@ func (b *buffer) Write(text []byte) (int, error) {
 	return n, nil
 }
 
-// end waits until the background collection of the buffer's content finishes or times out, and
-// returns what has been collected.
+// end waits until the [Part]'s Write function returns or times out, and returns what that function
+// has written to the buffer.
 func (b *buffer) end() (text []byte, err error) {
 	defer b.cancel()
 	select {

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// maxStore is the size of the largest store file that is copied, in bytes.
+// maxStore is the size limit, in bytes, for the store file that [Store] reads. A larger file causes
+// an error.
 const maxStore = 256 << 20
 
 // Store writes the content of a manager's store, one entry per line: maps, members, reports. It

@@ -61,9 +61,11 @@ func (c *Config) sectionExpiries(section, caFile, ownFile string) (all []cluster
 	return append(all, c.chainExpiry(section+".certificate", ownFile, trusted)...)
 }
 
-// knownCAs returns the CAs that the sections tls and peer_tls name. They are used to build the
-// chains of the certificates that are presented to browsers, SDKs and Prometheus. Those clients may
-// trust other CAs, but the configuration doesn't say which, so these are the best guess.
+// knownCAs returns the CAs from the configuration sections tls and peer_tls.
+//
+// A certificate becomes unusable when its CA expires, so the expiry checks need to know the CA.
+// These CAs are the best guess for certificates whose CA isn't configured, such as those presented
+// to browsers.
 func (c *Config) knownCAs() (all []*x509.Certificate) {
 	if c.TLS != nil {
 		all = c.certificates(c.TLS.CA)

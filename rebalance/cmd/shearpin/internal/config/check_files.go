@@ -87,7 +87,8 @@ func (ck *checker) bucketNames() {
 	}
 }
 
-// checkSizes warns of numbers whose unit was forgotten.
+// checkSizes warns about quotas, disk sizes and rates that are so small that the operator has
+// probably forgotten the unit.
 func (ck *checker) checkSizes() {
 	for i, b := range ck.c.Buckets {
 		if b.Quota > 0 && b.Quota < MinQuota {

@@ -41,7 +41,7 @@ func (e Errors) Error() string {
 	return strings.Join(texts, "\n")
 }
 
-// Unwrap lets errors.As find a single error.
+// Unwrap returns the individual errors, so that errors.As can find them.
 func (e Errors) Unwrap() []error {
 	errs := make([]error, len(e))
 	for i, one := range e {

@@ -17,8 +17,9 @@ import (
 // because clusters may already be running with it.
 type SuspectSetting struct{ Key, Why string }
 
-// SuspectSettings returns a node's suspect settings. others are the nodes that are
-// listed before it.
+// SuspectSettings returns the settings of n that are almost certainly mistakes. It compares n's
+// address with those of the nodes that precede n in the configuration, to detect a mix of loopback
+// and other addresses.
 func SuspectSettings(n rebalance.Node, others []rebalance.Node) (suspects []SuspectSetting) {
 	addf := func(key, format string, args ...any) {
 		suspects = append(suspects, SuspectSetting{key, fmt.Sprintf(format, args...)})

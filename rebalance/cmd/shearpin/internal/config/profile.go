@@ -23,9 +23,8 @@ import (
 // configuration key, which would prevent a rollback.
 const RetiredManagersFile = "retired-managers.pem"
 
-// Profile returns what this manager publishes about itself to the other managers. That includes its
-// own ID and the IDs of the retired managers, which are derived from their certificates. The caller
-// has to fill in the Settings field.
+// Profile returns what this manager publishes to the other managers, including its own ID and the
+// IDs of the managers in [RetiredManagersFile]. The caller has to fill in the Settings field.
 func (c *Config) Profile() (profile etcd.Profile) {
 	profile.Managers, profile.URLs = len(c.Managers), c.Managers
 	if c.PeerTLS != nil {
@@ -68,10 +67,9 @@ var localKeys = []string{
 // SharedSettings summarises the settings in which all managers should agree, so that managers can
 // compare them. The result is a space-separated list with one KEY=DIGEST entry for each setting.
 //
-// The digests cover the values that are actually in effect. Not every setting can be reloaded, so
+// The digests cover the values that are in effect. Not every setting can be reloaded, so
 // SharedSettings needs both the configuration that the manager started with (the receiver) and the
-// one that it last reloaded. The callers are the holders of the tokens that the manager currently
-// accepts.
+// one that it last reloaded. Pass a [Caller] for each token that the manager currently accepts.
 func (c *Config) SharedSettings(latest *Config, callers []Caller) string {
 	var tokens []string
 	for _, caller := range callers {

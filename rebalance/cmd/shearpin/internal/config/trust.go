@@ -15,12 +15,9 @@ import (
 //
 //   - The server has the same key as this manager, as in [Config.TrustControl]. Normally all
 //     managers share one key.
-//   - The server's certificate has the same subject as this manager's, and was issued by the
-//     peer_tls CA. This covers the time when the shared key is being replaced, and the managers'
-//     keys differ.
-//
-// The second case excludes agents' certificates, because a node could be named so that its agent's
-// certificate has that subject too.
+//   - The server's certificate has the same subject as this manager's, was issued by the peer_tls
+//     CA, and is not an agent's. This covers the time when the shared key is being replaced, and
+//     the managers' keys differ.
 func (c *Config) TrustManagers() (*tls.Config, error) {
 	trusted, err := c.TrustControl()
 	if trusted == nil || err != nil {
@@ -37,6 +34,8 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	}
 	trusted.VerifyConnection = func(server tls.ConnectionState) error {
 		leaf := server.PeerCertificates[0]
+		// The subject isn't enough, because a node's name could give its agent the same subject.
+		// Agents' certificates contain a URI, so require that there is none.
 		if _, err := leaf.Verify(x509.VerifyOptions{Roots: authorities}); err == nil &&
 			len(leaf.URIs) == 0 && leaf.Subject.String() == own[0].Subject.String() {
 			return nil

@@ -60,9 +60,9 @@ func (c *Console) CheckedFailover(f client.Failover) {
 // CheckedGracefulFailover prints what a graceful failover would do.
 func (c *Console) CheckedGracefulFailover(f client.Failover) {
 	for i := range f.Buckets {
-		// A non-zero NotDurable would print a line saying that some keys can't be read, which is
-		// not true after a graceful failover. The number of vbuckets that lose durable writes is
-		// still shown, because it is part of f.Warning.
+		// Clear NotDurable to suppress the message that keys with a pending durable write can't be
+		// read, which isn't true after a graceful failover. f.Warning still says how many vbuckets
+		// can't take durable writes.
 		f.Buckets[i].NotDurable = 0
 	}
 	c.CheckedFailover(f)

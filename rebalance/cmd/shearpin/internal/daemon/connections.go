@@ -32,19 +32,13 @@ func roomForConnections(openFiles uint64) uint64 {
 	return openFiles - min(openFiles, reservedForFiles+reservedForThreads)
 }
 
-// shareConnections picks a value for system_connections if the operator has only set
-// max_connections. The former setting is the share of the connections that is reserved for the
-// system ports, which managers and replication use.
+// shareConnections splits the connection limit between clients and the system ports, if the
+// operator has set max_connections but not system_connections. Managers and replication use the
+// system ports.
 //
-// The default of 5,000 doesn't suit a low max_connections, because clients get the difference
-// between the two settings, as an unsigned number. With a max_connections of 5,000, no client could
-// connect. With less, the difference would wrap around, and clients would be unlimited. So
-// shareConnections gives clients at least half of the operator's max_connections.
-//
-// The remainder may be too small for the system ports, since replication needs about three
-// connections per bucket for each other node. So shareConnections then raises both settings
-// equally, which leaves the clients' share unchanged. It stops when system_connections reaches its
-// default, or when the daemon would run out of file descriptors.
+// Clients get max_connections minus system_connections, and the default for system_connections is
+// 5,000. With that default, a max_connections of 5,000 would lock all clients out, and a lower one
+// would underflow and leave them unlimited.
 func shareConnections(settings object, openFiles uint64) {
 	if settings["max_connections"] == nil || settings["system_connections"] != nil {
 		return
@@ -52,8 +46,11 @@ func shareConnections(settings object, openFiles uint64) {
 	// A max_connections of 0 selects the default. Treating it as a limit of zero would lock out the
 	// clients of existing clusters that have this setting.
 	wanted := cmp.Or(countOr(settings["max_connections"], 0), defaultConnections)
+	// Clients get at least half of what the operator asked for.
 	system := min(wanted/2, defaultSystemConnections)
 	clients := wanted - system
+	// Replication needs about three connections per bucket for each other node. So give any spare
+	// file descriptors to the system ports, even if the total then exceeds the operator's value.
 	if room := roomForConnections(openFiles); room > wanted {
 		system = min(room-clients, defaultSystemConnections)
 	}
@@ -107,15 +104,14 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	}
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
-		// The daemon reserves a fixed number of descriptors for its own use. Here that is more than
-		// half of them, which would leave too few for connections. But we can't just ask for more
-		// connections: the daemon ignores max_connections if that value plus the reserve exceeds
-		// its limit on open files.
+		// The daemon reserves a fixed number of file descriptors for its own use. With a limit on
+		// open files this low, the reserve leaves too few for connections. But the daemon ignores
+		// max_connections if that value plus the reserve exceeds the limit.
 		//
-		// So defeat that check with a max_connections so large that the sum overflows. Clients get
-		// max_connections minus system_connections, so an almost equally large system_connections
-		// still gives them a sensible limit. The system port ends up unlimited.
+		// So defeat that check with a max_connections so large that the sum overflows.
 		all = math.MaxUint64 - reservedForFiles + 1
+		// Clients get the difference between the two settings, so their limit is still sensible.
+		// The system ports end up unlimited.
 		system = all - min(wanted, openFiles/4)
 	}
 	settings["max_connections"], settings["system_connections"] = all, system

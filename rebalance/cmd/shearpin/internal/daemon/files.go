@@ -140,10 +140,10 @@ func (c *Config) keeperPassword() (string, error) {
 	return string(text), err
 }
 
-// replace writes a file that only its owner can read. Readers see either the old content or the
-// new. It writes nothing if the file is up to date, so that an engine with a full disk can still
-// start and serve reads. The caller holds the lock.
+// replace atomically writes a file that only its owner can read. The caller holds the lock.
 func replace(path string, text []byte) error {
+	// These files are written whenever the engine starts. Skip needless writes, so that the engine
+	// can start and serve reads even if its disk is full.
 	if before, err := os.ReadFile(path); err == nil && bytes.Equal(before, text) {
 		return nil
 	}

@@ -30,10 +30,11 @@ import (
 // bucket is "closed" to applications until a manager has checked its vbuckets. All other buckets
 // are "open".
 //
-// The gate is enforced through the privileges in privilegesFile. It is stored in that same file, so
-// that the two can never disagree. Its place is an extra field in the entry of [keeperUser], which
-// the engine ignores. Release 0.6 doesn't know that field: when it rewrites the file, it drops the
-// gate, and so opens all buckets.
+// The gate is enforced through the privileges in privilegesFile, and is stored in that same file so
+// that the two can never disagree. The entry for [keeperUser] holds the gate in an extra field. The
+// engine ignores that field.
+//
+// Release 0.6 drops the field when it rewrites the file, and so opens all buckets.
 type gate struct {
 	// Start is a random ID that is generated whenever the engine starts and its buckets are closed
 	// to applications. A different value shows that the engine has restarted.
@@ -56,7 +57,8 @@ func (c *Config) readGate() gate {
 	return entries[keeperUser].Gate
 }
 
-// changeGate rewrites the privileges with a changed gate.
+// changeGate applies a change to the stored [gate], and updates the applications' privileges to
+// match.
 func (c *Config) changeGate(change func(gate) gate) error {
 	writing, err := lock(c.path(filesLock), true)
 	if err != nil {
@@ -70,8 +72,8 @@ func (c *Config) changeGate(change func(gate) gate) error {
 	return c.writePrivileges(all.Privileges, change(c.readGate()))
 }
 
-// afterRestart returns the gate for a new start of the engine, in which all of g's buckets are
-// closed to applications.
+// afterRestart returns the [gate] to use when the engine starts again. The result closes all of g's
+// buckets to applications.
 func (g gate) afterRestart() gate {
 	if len(g.Closed)+len(g.Open) == 0 {
 		return g
@@ -101,9 +103,9 @@ func (g gate) restrict(entry any) {
 	maps.DeleteFunc(buckets, func(name string, _ any) bool { return slices.Contains(g.Closed, name) })
 }
 
-// AfterAdmission implements AgentConfig.AfterAdmission, which is called once the engine has been
-// told to admit clients to a bucket. It restores the applications' privileges for such buckets,
-// which were withheld when the engine started.
+// AfterAdmission implements AgentConfig.AfterAdmission. Applications lose their bucket privileges
+// when the engine starts, and AfterAdmission restores them for every bucket that now admits
+// clients.
 //
 // It ignores errors, because [Keeper.Run] does the same work periodically, and reports errors that
 // persist.
@@ -128,10 +130,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	// The engine writes a new gate each time it starts, so we must not combine the gate from one
-	// start with bucket states from another. The order of the steps prevents that: connect, read
-	// the gate, then query the engine. A restart in between would break the connection, and the
-	// queries would fail.
+	// The list of closed buckets in k.gate is only valid until the engine restarts. To be sure that
+	// it matches the engine's answers, read it after connecting and before querying. A restart in
+	// between would break the connection, and the queries would fail.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}
@@ -172,8 +173,8 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	return nil
 }
 
-// noBucket is a special name: selecting it leaves a connection without a selected bucket. The
-// keeper doesn't leave a bucket selected, because the engine would close the connection if that
+// noBucket is a special name: selecting it leaves a connection without a selected bucket. A
+// [Keeper] doesn't leave a bucket selected, because the engine would close the connection if that
 // bucket were deleted.
 const noBucket = "@no bucket@"
 

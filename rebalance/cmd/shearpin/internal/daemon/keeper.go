@@ -131,9 +131,9 @@ func (k *Keeper) publish(problem, last problemNote, log *slog.Logger) problemNot
 // of the files.
 var unknownNote = problemNote{kind: "unknown"}
 
-// Run updates the daemon after each of its starts, and whenever a password, the certificate, the
-// settings or its buckets have changed, until ctx ends. It never gives up, and logs each problem
-// once.
+// Run keeps the engine's users, certificate and settings up to date until ctx ends. It applies them
+// whenever they change or the engine restarts, and gives applications access to buckets that have
+// become ready. Run never gives up, and logs each problem once.
 func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	defer func() {
 		k.lock <- struct{}{}

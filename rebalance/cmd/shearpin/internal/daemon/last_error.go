@@ -56,11 +56,9 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
-// record saves an error that the daemon has logged, in a file in the daemon's folder.
-//
-// Normally that is the "last error" file, which is used to explain why the daemon exited. A failure
-// to create a bucket would be a misleading explanation, so it goes into a separate file. Or it is
-// dropped, if the daemon's response to the create request carries the same information.
+// record saves an error that the daemon has logged, so that it can later explain why the daemon
+// exited. Errors about creating a bucket would be misleading explanations, so record drops them or
+// saves them in a separate file.
 func record(folder, text string) error {
 	switch {
 	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists

@@ -159,16 +159,13 @@ func merge(defaults, given object) object {
 	return defaults
 }
 
-// fallbackSalt returns the secret from which the daemon derives fake SCRAM salts. The daemon sends
-// a fake salt when someone tries to log in as a user that doesn't exist.
-//
-// To look real, a fake salt must survive restarts, and be the same on all nodes. So the secret is
-// best derived from the cluster's password. But anybody can obtain a fake salt, and check password
-// guesses against it, which is only safe if the password is long. If it is shorter than the
-// randomly generated keeperPassword, the secret is derived from keeperPassword instead, and differs
-// between nodes.
+// fallbackSalt returns the secret from which the daemon derives fake SCRAM salts for users that
+// don't exist. To look real, a fake salt should survive restarts and be the same on all nodes, so
+// the secret is normally derived from the cluster's password.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
+	// Anybody can obtain a fake salt and test password guesses against it. So if the cluster's
+	// password is short, use the random keeperPassword, although that differs between nodes.
 	if len(c.Passwords[0]) >= len(keeperPassword) {
 		secret = c.Passwords[0]
 	}

@@ -22,7 +22,7 @@ import (
 type inProcess struct {
 	opts        Options
 	credentials *kv.Credentials
-	// plan is nil without a fault.
+	// The field plan describes the fault to inject into the nodes, or is nil if there is none.
 	plan *fault.Plan
 	log  *slog.Logger
 

@@ -23,14 +23,15 @@ type observations struct {
 	// reports are those of the rebalances, in order.
 	reports []*rebalance.Report
 	fault   *fault.Record
-	// reported is when the report of the faulty rebalance arrived.
+	// The field reported is the time at which the demo received the report of the rebalance into
+	// which it had injected the fault.
 	reported time.Time
 	// replaced describes how the manager was replaced; it is nil if the manager wasn't replaced.
 	replaced *replacement
 	// healing is nil unless a node was killed, and the cluster has recovered.
 	healing *Healing
-	// twoActives are the vbuckets that had two actives. They are only checked for in runs that kill
-	// or freeze a process.
+	// twoActives lists the vbuckets that had two actives. The demo only watches for that if it
+	// kills or freezes a process.
 	twoActives []workload.TwoActives
 	// abort is how long after the injected fault the rebalance was reported as failed. It is nil if
 	// no fault struck, or if the rebalance didn't fail.
@@ -39,7 +40,7 @@ type observations struct {
 	exits []exit
 	// restarts counts restarts of consumer connections.
 	restarts int
-	// eventsLost counts events dropped because the run read them too slowly.
+	// eventsLost counts the events that were dropped because the demo didn't read them fast enough.
 	eventsLost uint64
 	// repaired means that the janitor had nothing left to do after the failed rebalance.
 	repaired    bool
@@ -71,9 +72,9 @@ type expectation struct {
 	// If fails is true, the fault must make the first rebalance fail. The janitor must then repair
 	// the cluster, and a second rebalance must complete.
 	fails bool
-	// restarts means that a consumer connection must restart at least once. A non-empty firstExit
-	// implies this, so restarts is only needed if the demo can't see the connection exit. If
-	// neither field is set, no connection may restart.
+	// If restarts is true, the demo expects a consumer connection to restart at least once. Set it
+	// for faults that make a connection crash where the demo can't observe the crash. Otherwise set
+	// firstExit, which also expects a restart. If neither is set, any restart is an error.
 	restarts bool
 }
 
@@ -162,7 +163,9 @@ func (o *observations) failures() []string {
 	return failed
 }
 
-// mustRebalance checks how many rebalances ran and how they ended.
+// mustRebalance reports a failure unless the rebalances ended as expected. If the fault is meant to
+// fail the first rebalance, the janitor must have repaired the cluster, and a second rebalance must
+// have completed.
 func (o *observations) mustRebalance(want expectation, must func(bool, string, ...any)) {
 	outcomes := []rebalance.Outcome{rebalance.Complete}
 	if want.fails {
@@ -212,7 +215,8 @@ func (o *observations) mustEnd(outcomes []rebalance.Outcome, must func(bool, str
 	must(len(o.reports) <= len(outcomes), "%d rebalances ran, expected %d", len(o.reports), len(outcomes))
 }
 
-// mustExit checks which connection process ended first, and the restarts of consumer connections.
+// mustExit reports a failure unless the replication connections crashed and restarted as the
+// [expectation] says.
 func (o *observations) mustExit(want expectation, must func(bool, string, ...any)) {
 	if want.firstExit == "" {
 		must(len(o.exits) == 0, "first process to exit: expected none, got %v", first(o.exits))
@@ -236,7 +240,8 @@ func (o *observations) mustExit(want expectation, must func(bool, string, ...any
 	must(lacking == "", "first process to exit: its reason does not say %q: %v", lacking, e)
 }
 
-// mustKeepData checks the data and the map.
+// mustKeepData reports a failure if acknowledged writes were lost, replicas differ, or the vbucket
+// map is wrong. Incomplete observations also count as a failure.
 func (o *observations) mustKeepData(must func(bool, string, ...any)) {
 	must(o.eventsLost == 0, "%d events were lost, so restarts and exits may be incomplete", o.eventsLost)
 	must(o.writers == nil, "a writer failed: %v", o.writers)

@@ -53,7 +53,8 @@ type ackedLine struct {
 // cluster failed to start or because it has been closed.
 var ErrNotUp = errors.New("no cluster is up")
 
-// Held describes the running cluster and writes the file of acknowledged documents.
+// Held returns the details of the cluster that --hold keeps running. It also writes the expected
+// value of each document to a temporary file: see [Held].Acked.
 func (d *Demo) Held(ctx context.Context) (*Held, error) {
 	if !d.up {
 		return nil, ErrNotUp

@@ -22,15 +22,15 @@ const KillNode = "kill-node"
 // defaults.
 var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
-// lossWindow limits which plain writes may be lost when a node is killed: only those that were
-// acknowledged at most this long before the kill.
+// lossWindow is the demo's tolerance for data loss when it kills a node. The demo fails if a lost
+// write was durable, or was acknowledged more than this long before the kill.
 const lossWindow = time.Second
 
 // Healing describes how the cluster recovered from the loss of a node.
 type Healing struct {
 	Node string `json:"node"`
-	// PlainSeconds and DurableSeconds are the times from the kill until every vbucket had
-	// acknowledged a write of that kind.
+	// PlainSeconds is the time from killing the node until every vbucket had acknowledged a
+	// non-durable write. DurableSeconds is the same for durable writes.
 	PlainSeconds   Decimal `json:"plain_seconds"`
 	DurableSeconds Decimal `json:"durable_seconds"`
 	// DurableWrites and PlainWrites count the writes of each kind that were acknowledged around the

@@ -79,7 +79,8 @@ func (mp *multiProcess) start(ctx context.Context, name string) error {
 	if _, err = mp.client.AddNode(ctx, node.Member); err != nil || !mp.opts.Page || mp.managers != nil {
 		return err
 	}
-	// Add the node to the configuration file too, or the web page would ask the operator to do so.
+	// Add the node to the configuration file too. Otherwise the manager's web page would warn that
+	// the file lacks the node.
 	if _, err = mp.processes.ConfigureManager(mp.manager.Name, processes.DefaultStore); err == nil {
 		_, err = mp.client.Reload(ctx)
 	}

@@ -68,8 +68,8 @@ type Fault struct {
 	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed
 	// its rebalance; null if none was lost.
 	ResumeMS *Decimal `json:"resume_ms"`
-	// Leaders are the managers that led before and after the fault, if there were several, and
-	// LeaderlessMS is the time without a leader.
+	// Leaders names the leading managers before and after the demo killed the leader, and
+	// LeaderlessMS is the time without a leader. Both are null for other faults.
 	Leaders      []string `json:"leaders"`
 	LeaderlessMS *Decimal `json:"leaderless_ms"`
 	// TwoActives counts the vbuckets that were active on two nodes at once at some time. The demo

@@ -41,9 +41,10 @@ import (
 const (
 	// maxBody is the maximum size of a rule's JSON, in bytes.
 	maxBody = 64 << 10
-	// maxRules bounds the number of rules at a time.
+	// maxRules is the maximum number of fault rules that a node can have.
 	maxRules = 1000
-	// maxWait is both the default and the maximum time that a request waits for a fault.
+	// maxWait is the default and maximum timeout of GET /faults/1?happened=N, which blocks until a
+	// rule has fired N times.
 	maxWait = time.Minute
 )
 

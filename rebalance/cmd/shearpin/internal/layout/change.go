@@ -42,8 +42,8 @@ type Leaving struct {
 	// Key is the SHA-256 of the host's agent key, which distinguishes the host from a successor at
 	// the same address.
 	Key string `json:"key"`
-	// Cleared means that the host's folder and keys have been removed, so that a successor can
-	// reuse the name.
+	// Cleared means that the files that were generated for this host, including its private keys,
+	// have been removed from the operator's folder. A new host can then reuse the name.
 	Cleared bool `json:"cleared,omitempty"`
 }
 
@@ -95,9 +95,8 @@ func FinishFirst(command string) error {
 	return errors.New("machines are being replaced: finish that first, with: " + command)
 }
 
-// ChangeCommand returns a "shearpin machines" command line with which the operator can carry out
-// all of c.Change. If several commands have added work to the change, the result combines them into
-// one.
+// ChangeCommand returns a "shearpin machines" command line that carries out all of c.Change. The
+// result is a single command even if the operator requested the work in several steps.
 func (c *Cluster) ChangeCommand() string {
 	leaving := lists.Union(Texts(c.Change.Leaving, Leaving.name))
 	joining := Arguments(c.Named(c.Change.Joining))
@@ -116,12 +115,7 @@ func (c *Cluster) ChangeCommand() string {
 
 // checkIntent keeps an operator from resuming an unfinished recovery or retirement by accident.
 // Every new plan also finishes the pending work, so checkIntent rejects a command that doesn't ask
-// for that work.
-//
-// The exception is a command that retires one more machine, since that machine's failure may be the
-// reason why the work is stuck. checkIntent adds the machine to [Request].PresumedDown, and the
-// plan then verifies that it is down. There is no such check for a machine that the unfinished
-// change was in the middle of adding, so that one can be retired even if it is up.
+// for that work, unless the command retires a machine that has failed.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
@@ -135,6 +129,8 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	case repeats || len(failed) == 0:
 		return c.CheckFinished()
 	}
+	// Allow more machines to be retired, since their failure may be why the work is stuck. The plan
+	// verifies that they are down. Machines that were still being added may be retired even if up.
 	c.Request.PresumedDown = slices.DeleteFunc(failed, func(h Host) bool { return slices.Contains(change.Joining, h.Name) })
 	return nil
 }
@@ -142,8 +138,8 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 // Alter updates the cluster's description for a command that retires hosts, adds hosts or sets the
 // number of managers. A number of 0 leaves the number of managers as it is.
 //
-// It returns true if the machines have to be updated by a [Change]. It returns false if the command
-// merely adds nodes. In that case it has not modified the description, and the caller should call
+// It returns true if the command needs a [Change]. Adding hosts that won't run a manager normally
+// needs none. In that case Alter modifies nothing and returns false, and the caller should call
 // [Cluster.Add] instead.
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
@@ -202,17 +198,15 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	return true, c.checkChange(grows)
 }
 
-// repeats reports whether a command merely repeats the latest change: everything that it asks for
-// is already part of that change.
-//
-// There is a special case if the change replaced a host with a new host of the same name. Once that
-// change has finished, the name refers to the new host. So retiring that name again is a new
-// request, not a repeat.
+// repeats reports whether the latest [Change] already covers everything that a command asks for:
+// the hosts to retire, the hosts to add, and the number of managers.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || (len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd)) {
 		return false
 	}
 	for _, name := range retire {
+		// A new host may have taken the retired host's name. Once the change has finished, the name
+		// refers to the new host, so retiring it is a new request.
 		reused := slices.Contains(Names(c.Hosts), name)
 		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) ||
 			(reused && (!c.unfinished || !slices.Contains(Names(hosts), name))) {
@@ -285,7 +279,7 @@ func (ch *Change) Nodes() []string {
 
 func (l Leaving) name() string { return l.Name }
 
-// Host returns the retired host, without its group.
+// Host returns the name and address of the retired host as a [Host].
 func (l Leaving) Host() Host { return Host{Name: l.Name, Address: l.Address} }
 
 // WithoutSuccessor returns the hosts that the latest change retires, except those whose name or

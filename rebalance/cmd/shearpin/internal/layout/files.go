@@ -12,12 +12,13 @@ import (
 )
 
 const (
-	// PrometheusFolder contains everything that Prometheus needs. No host can have the same name.
+	// PrometheusFolder is the subfolder with everything that Prometheus needs. The underscore keeps
+	// it from clashing with the subfolders that are named after hosts.
 	PrometheusFolder = "_prometheus"
 	// ReadToken lets Prometheus read the metrics of managers and agents.
 	ReadToken = "read.token"
-	// SoleMember, in the private folder, contains the configurations for the phase of a [Recovery]
-	// in which the surviving machine is the only etcd member. It was added in 0.6.
+	// SoleMember is the name of a subfolder of [Private]. It holds the configuration files for the
+	// phase of a [Recovery] in which etcd has only one member. It was added in 0.6.
 	SoleMember = "alone"
 )
 
@@ -26,7 +27,7 @@ const (
 // host is retired.
 const AccessFolder = "_access"
 
-// Access returns the permanent path of ca.pem or admin.token.
+// Access returns the path of a file in the [AccessFolder], such as ca.pem or admin.token.
 func Access(dir, name string) string { return filepath.Join(dir, AccessFolder, name) }
 
 // SharedMode is the mode of a machine's files. They are group-readable, because the services' group
@@ -97,8 +98,8 @@ func Exists(path ...string) bool {
 // Replacing reports whether the CAs of a folder are being replaced.
 func Replacing(dir string) bool { return Exists(dir, Private, Replacement) }
 
-// AwaitsSwitch reports whether a CA replacement in the folder dir has created the new CAs, but has
-// not reached its switch step. Until that step, the old CAs issue the certificates.
+// AwaitsSwitch reports whether dir contains new CAs that have been created but aren't in use yet:
+// see [NextCAs].
 func AwaitsSwitch(dir string) bool { return Exists(dir, Private, NextCAs) }
 
 // AgentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor

@@ -18,9 +18,9 @@ import (
 // at all.
 const (
 	History = "history"
-	// Rebuilt is a marker file. It means that the private folder was lost, and has been rebuilt
-	// from the machines' files. A rebuilt folder lacks the history, so a plan copies the machines'
-	// history into it instead of rejecting it as outdated.
+	// Rebuilt is a marker file. It means that the [Private] folder was lost, and has been rebuilt
+	// from the machines' files. The [History] is then missing, so the next command adopts the
+	// machines' history instead of failing.
 	Rebuilt = "rebuilt"
 	// Outgoing contains the files that a plan is sending to the machines.
 	Outgoing = "outgoing"
@@ -36,8 +36,8 @@ func Arguments(hosts []Host) []string {
 	return Texts(hosts, func(h Host) string { return strings.TrimSuffix(h.Name+"="+h.Address+","+h.Group, ",") })
 }
 
-// Changes are the lines of a history: an ID, the time, the operator, and "began:" or "finished:"
-// with a command line.
+// Changes holds the lines of a [History] file. Each line has an ID, the time, the operator, and
+// "began:" or "finished:" followed by a command line.
 type Changes []string
 
 // ParseHistory splits a history into its lines.

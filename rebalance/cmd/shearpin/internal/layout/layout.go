@@ -60,8 +60,8 @@ type Cluster struct {
 	// change.
 	Change *Change `json:"change,omitempty"`
 
-	// The field stored is true if the cluster was read from an existing folder. The field
-	// unfinished is true if the script that applies Change to the machines has not run to its end.
+	// The field stored is true if this value was loaded from cluster.json. The field unfinished is
+	// true if the latest [Change] has not been fully applied to the machines.
 	stored, unfinished bool
 	// recovering is set by [Cluster.DeclareLost]. It lifts the rule in [Cluster.Alter] that only
 	// one manager's machine may be retired at a time.
@@ -80,10 +80,10 @@ type Request struct {
 	// command's plan then finishes that change too.
 	Resumes bool
 	// Extends is set if this command adds more work to an unfinished [Change]. It is the command
-	// line that would have finished that change without the extra work.
+	// line of the interrupted work, for use in messages to the operator.
 	Extends string
-	// Follows is set if this command begins a new [Change] after an earlier one has finished. It is
-	// the command line of the earlier change.
+	// Follows is the command line of the previous [Change], if that has finished and this command
+	// begins a new one. It serves to warn an operator who repeats a finished command.
 	Follows string
 	// PresumedDown lists the hosts that this command retires while an earlier [Change] is still
 	// unfinished. An operator may only do that to hosts that are down, so the plan verifies that
@@ -199,9 +199,9 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// A missing cluster.json isn't always a loss. It is written last when a folder is created, so
-	// the command may just have been interrupted, and repeating that command must work. So only
-	// require the file if the folder has a subfolder for a host that c doesn't know.
+	// The command that creates the folder writes cluster.json last. If it was interrupted, the file
+	// is missing, and repeating the command must work. A repeat would name the same hosts, so only
+	// treat the file as lost if there is a subfolder for some other host.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {

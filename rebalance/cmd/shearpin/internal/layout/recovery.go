@@ -27,15 +27,15 @@ type Recovery struct {
 	// Rekeyed means that the engines' new password and etcd's new CA have been generated in the
 	// operator's folder, so they must not be generated again.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is the number of hosts that were declared lost, which is the length of [Change].Leaving
-	// at the start of the recovery. The recovery removes their nodes from the cluster. Hosts that
-	// the operator retires later go through the normal retirement steps.
+	// Lost is the number of hosts that were declared lost. They are the first entries of
+	// [Change].Leaving. Any further entries were added after the recovery began, and are retired in
+	// the normal way.
 	Lost int `json:"lost,omitempty"`
 }
 
-// AllLost reports whether every host that the change retires was declared lost at the start of a
-// [Recovery]. If so, the recovery removes all of their nodes, and the plan needs no separate step
-// to retire them.
+// AllLost reports whether ch has a [Recovery], and all hosts in ch.Leaving were declared lost when
+// that recovery began. The recovery removes those hosts' nodes, so none is left to retire
+// separately.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
 // DeclareLost updates the cluster's description after so many machines were lost that etcd has no
@@ -47,9 +47,8 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 	if c.Managers == 1 || (c.unfinished && c.Change.IntoEtcd) {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
-	// Decide whether this is a second recovery within the same unfinished change. That can happen
-	// if the first recovery has restored a leader, and then one of the new machines fails, so that
-	// etcd loses its quorum again.
+	// Start a new [Recovery] if etcd has lost its quorum a second time. That can happen if one of
+	// the new machines fails after the first recovery has restored a leader.
 	again := !c.repeats(lost, hosts, 0) && Exists(dir, Private, SoleMember, Finished)
 	c.recovering = true
 	if _, err := c.Alter(dir, lost, hosts, 0); err != nil {
@@ -67,8 +66,8 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 	return begins, nil
 }
 
-// Survivors returns the hosts that a [Recovery] starts from: the cluster's remaining hosts, without
-// those that are being added. The first one runs the only surviving manager.
+// Survivors returns the hosts that were not lost, excluding those that are being added. A
+// [Recovery] requires that exactly one manager has survived, and its host comes first.
 func (c *Cluster) Survivors() []Host {
 	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return slices.Contains(c.Change.Joining, h.Name) })
 }

@@ -19,7 +19,7 @@ type notableEvents struct {
 	events []sentence
 }
 
-// sentence is an event as the page shows it.
+// A sentence is an event, formatted for the manager's web page.
 type sentence struct {
 	At    time.Time `json:"at"`
 	Text  string    `json:"text"`

@@ -146,7 +146,8 @@ const (
 	agentInterval  = 2 * time.Second
 	// maxInterval caps the polling interval, which grows in large clusters where each poll is slow.
 	maxInterval = 10 * time.Second
-	// pollTimeout is the timeout of a poll, after which the page reports that the manager hangs.
+	// pollTimeout limits each query for the manager's state. After that time, the web page says
+	// that the manager isn't answering.
 	pollTimeout = 5 * time.Second
 )
 

@@ -114,8 +114,8 @@ func (r *Recent) RecordReplication(event dcp.Event) {
 // the oldest, because the rebalance is waiting for those.
 type timeline struct {
 	Moves []move `json:"moves"`
-	// Until is the time at which the timeline ends. While a move is in progress, it is the current
-	// time on the manager's clock. Otherwise it is the time at which the last move ended.
+	// Until is the end of the period that the moves cover, in milliseconds since 1970. It is the
+	// manager's current time while a move is in progress, and otherwise the end of the last move.
 	Until float64 `json:"until"`
 	// More is how many moves in progress are left out.
 	More int `json:"more"`

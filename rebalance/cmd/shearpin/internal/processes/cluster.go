@@ -222,8 +222,8 @@ func (c *Cluster) StartAgent(ctx context.Context, n *Node) error {
 // Nodes returns the nodes started so far.
 func (c *Cluster) Nodes() []*Node { return c.nodes }
 
-// Manager is a manager process. It knows the nodes that the cluster had when the manager started,
-// and those in its store.
+// Manager is a manager process. Its configuration file lists the nodes that the [Cluster] had when
+// the manager started.
 type Manager struct {
 	*Process
 

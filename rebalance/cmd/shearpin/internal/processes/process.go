@@ -15,7 +15,8 @@ import (
 
 // Process is a command of this program, or a member of etcd, in a process of its own.
 type Process struct {
-	// Name is for display. Log is the file with its standard error.
+	// Name identifies the process in messages. Log is the path of the file that receives the
+	// process's standard error.
 	Name, Log string
 
 	cmd *exec.Cmd

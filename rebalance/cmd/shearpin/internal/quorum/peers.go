@@ -22,11 +22,9 @@ type peerMember struct {
 }
 
 // HasRun reports whether an etcd member has ever run at the given URL, according to any of the
-// given peers.
+// given peers. If no peer responds, as in a cluster that has yet to start, the result is false.
 //
-// It asks the peers through etcd's peer port, as a starting member does, because that works without
-// a quorum. It ignores peers that don't respond, since none of them responds before etcd's first
-// start.
+// It asks through etcd's peer port, as a starting member does, because that works without a quorum.
 func HasRun(ctx context.Context, encryption *tls.Config, peers []string, url string) bool {
 	resolve.System.Await(ctx, peers...)
 	client := &http.Client{Transport: &http.Transport{

@@ -21,12 +21,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Lost lists the nodes that the last recovery gave up as lost. It is saved in the store once those
-// nodes have been failed over. Releases before 0.6 ignore it.
+// Lost lists the nodes that were declared lost the last time that the cluster was rebuilt from its
+// survivors. It is saved in the store once those nodes have been failed over. Releases before 0.6
+// ignore it.
 //
-// Managers only use it to warn the operator if a lost machine comes back. So an outdated copy of
-// the store does little harm: a warning may be missing, or may concern a machine from an earlier
-// recovery. Each recovery deletes the previous recovery's record: see [fill].
+// Managers only use it to warn the operator if a lost machine comes back, so a stale or missing
+// record does little harm.
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
 	// WatchUntil is when managers stop probing the lost nodes' addresses, which may be reassigned
@@ -165,7 +165,7 @@ func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 }
 
 // fill copies the contents of the old store into the new store, unless an earlier attempt has done
-// so. It first deletes the [Lost] record of any earlier recovery from the old store.
+// so. If the old store has a [Lost] record, fill deletes that record first.
 func fill(ctx context.Context, fresh, old store.Store) error {
 	_, revision, err := old.Get(ctx, lostKey)
 	if err == nil { // the record of an earlier recovery would pass for this one's

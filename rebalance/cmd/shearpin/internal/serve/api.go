@@ -35,7 +35,8 @@ type route struct {
 	// role is the role that callers need.
 	role role
 	// json is the route's handler. It must finish within timeout, and its result is sent with the
-	// HTTP code in status. Routes that don't respond with one JSON value set serve instead.
+	// HTTP code in status. If the response isn't a single JSON value, the handler goes in the field
+	// serve instead.
 	json    jsonHandler
 	timeout time.Duration
 	status  int
@@ -221,8 +222,8 @@ func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc
 	}
 }
 
-// answerChange is [answer] for a request that changes state. Such a request may raise the store's
-// format, which rules out a rollback to some older releases. The response then has a
+// answerChange is like [answer], but for a request that changes state. If the request raises the
+// store's format, and so rules out a rollback to some older releases, the response has a
 // [client.WarningHeader].
 func (m *Manager) answerChange(route route) http.HandlerFunc {
 	audited := m.withAudit(route.json)

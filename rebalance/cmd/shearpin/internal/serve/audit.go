@@ -51,8 +51,8 @@ func (m *Manager) audit(c caller, what, reason string, err error) {
 	}
 }
 
-// auditedBody records the start of a request's body for the audit. It is only logged if the body
-// was parsed successfully, because unexpected content may be secret.
+// auditedBody records the first bytes of a request's body for the audit log. Those bytes are only
+// logged if the body was parsed successfully, because unexpected content may be secret.
 type auditedBody struct {
 	io.ReadCloser
 	start  []byte

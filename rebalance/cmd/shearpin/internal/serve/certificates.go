@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// This file collects when the certificates of this manager, of the standbys and of etcd expire. The
-// library does the same for engines and agents.
+// This file gathers the expiry dates of the managers' and etcd's certificates. Package rebalance
+// does the same for engines and agents.
 
 const (
 	// handshakeInterval is the time between two checks of the certificates that etcd presents.

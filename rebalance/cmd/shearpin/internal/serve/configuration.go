@@ -172,11 +172,9 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after the configuration has been reloaded.
-//
-// Normally these are only the buckets that were added to the file. If a bucket from the previous
-// file doesn't exist, somebody has deleted it on purpose. But while the manager is still busy
-// creating the previous file's buckets, newBuckets returns every bucket in the new file.
+// newBuckets returns the buckets to create after the configuration file has been reloaded. It omits
+// those that the previous version of the file also listed, so that a deleted bucket doesn't come
+// back. It omits none if the manager is still creating the previous version's buckets.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {

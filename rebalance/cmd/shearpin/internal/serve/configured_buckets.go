@@ -111,9 +111,9 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// A request that names no buckets applies to all of them, so refuse it if none has been created
-	// yet. But let it through if it says which nodes to keep or remove: it may remove the very node
-	// that prevents the buckets from being created.
+	// The manager may have been unable to create the configured buckets, for example because a node
+	// is down. If no bucket exists, refuse a request to rebalance all of them. But allow a request
+	// that keeps or removes nodes, because it may remove the faulty node.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {
@@ -176,7 +176,8 @@ func (m *Manager) startCreating(buckets []rebalance.BucketConfig) {
 	})
 }
 
-// isCreating reports whether buckets of the configuration may still be missing.
+// isCreating reports whether the manager is still creating the buckets that its configuration file
+// lists.
 func (m *Manager) isCreating() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -103,13 +103,13 @@ func (g *guard) check(r *http.Request) *client.Problem {
 	return nil
 }
 
-// fromBrowser reports whether a request on the unix socket may come from a browser.
-//
-// The User-Agent header isn't enough to tell, because a page's script can change it. So a request
-// also counts if it has "Connection: keep-alive" and a port in its Host header. A script can change
-// neither, and other clients of a unix socket have no reason to name a port.
+// fromBrowser reports whether a request on the unix socket may come from a browser, which can reach
+// the socket through a forwarded TCP port.
 func fromBrowser(r *http.Request) bool {
 	_, port, _ := net.SplitHostPort(r.Host)
+	// A page's script can change User-Agent. But browsers also send "Connection: keep-alive" and a
+	// port in the Host header, which scripts can't change. Other clients of a unix socket have no
+	// reason to name a port.
 	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||
 		(port != "" && strings.EqualFold(r.Header.Get("Connection"), "keep-alive"))
 }

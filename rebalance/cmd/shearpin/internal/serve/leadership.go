@@ -69,8 +69,8 @@ type obstacle struct {
 	// kind classifies the obstacle, with a value of [client.Problem].Obstacle. Empty means
 	// ObstacleOther.
 	//
-	// Don't reword the text that goes with any other kind: shearpin commands before 1.3 recognise
-	// the kind by its text.
+	// Clients from releases before 1.3 recognise an obstacle by its text, so don't reword the text
+	// unless the kind is ObstacleOther.
 	kind  string
 	text  string
 	since time.Time

@@ -38,8 +38,8 @@ type Manager struct {
 	cluster *rebalance.Cluster
 	store   store.Store
 	live    *page.Live
-	// leads is closed when the cluster is open. Until then, only the code that waits for leadership
-	// may access cluster, store and live.
+	// The channel leads is closed once this manager has become the leader, and has set the three
+	// fields above. Until then, only the code that waits for leadership may access those fields.
 	leads   chan struct{}
 	leading sync.WaitGroup
 	// obstacle is the reason why this manager is not the leader; nil if it is about to
@@ -65,8 +65,8 @@ type Manager struct {
 
 	// throttling is held while a request edits the throttle.
 	throttling sync.Mutex
-	// diagnosing is a semaphore that holds an entry for each part of a bug report that
-	// is being written.
+	// diagnosing is a semaphore that limits concurrent requests for diagnostics, because each can
+	// use a lot of memory.
 	diagnosing chan struct{}
 	// access holds the tokens and the TLS configuration for callers over TCP.
 	access      atomic.Pointer[access]

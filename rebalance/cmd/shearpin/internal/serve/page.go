@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 )
 
-// newLive returns the component that keeps pages up to date. It may only be used once
-// this manager leads.
+// newLive returns the source of live updates for the manager's web page. The result may only be
+// used once this manager has become the leader.
 func (m *Manager) newLive() *page.Live {
 	return page.NewLive(page.Source{
 		Status:       func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },

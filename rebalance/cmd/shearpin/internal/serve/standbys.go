@@ -53,9 +53,9 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 	return standbys, strays
 }
 
-// isTaken reports whether url is used by a manager that is known not to be retired: the leader, or
-// a waiting standby that reports an ID. Managers are retired by ID, so a standby whose release is
-// too old to report one could be on a retired machine.
+// isTaken reports whether url belongs to the leader, or to a waiting standby that reports its ID.
+// Standbys from older releases report no ID, and don't count: without an ID, we can't tell whether
+// they have been retired.
 func (r roster) isTaken(url string) bool {
 	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
 }

@@ -129,8 +129,8 @@ func (s *Server) serve(ctx context.Context, advertised publish.StandaloneNode, b
 	return s.options.Node.TellAlone(b.Name, advertised.Revision, text)
 }
 
-// source serves the node's current maps. It keeps doing so after a manager has taken over, because
-// clients may still use this server.
+// source serves the node's current maps to clients. It keeps working if the node later joins a
+// managed cluster, because clients may still use this server.
 type source struct{ Options }
 
 func (s source) ClientMap(_ context.Context, bucket string) ([]byte, error) {

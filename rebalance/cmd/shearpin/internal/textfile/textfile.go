@@ -80,7 +80,8 @@ func Decode(data []byte) ([]byte, error) {
 	return text, nil
 }
 
-// ParseJSON is json.Unmarshal for a decoded text. Errors about the text are [*Error].
+// ParseJSON is like json.Unmarshal, but reports errors in the text as [*Error]. The text must be
+// UTF-8, as returned by [Read] or [Decode].
 func ParseJSON(text []byte, v any) error {
 	err := json.Unmarshal(text, v)
 	var syntax *json.SyntaxError

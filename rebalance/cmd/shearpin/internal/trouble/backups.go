@@ -34,7 +34,8 @@ func Backups(buckets []cluster.BucketStatus, now time.Time) (found []Finding) {
 	return found
 }
 
-// Restoring names an unfinished restore of the cluster, and the command that continues it.
+// Restoring returns a [Finding] if a restore of the cluster is unfinished. The finding includes the
+// command that continues the restore.
 func Restoring(mark cluster.Restoring) []Finding {
 	if mark.From == "" {
 		return nil

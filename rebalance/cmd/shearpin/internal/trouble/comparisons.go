@@ -42,9 +42,9 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 // [cluster.DifferingCopies].
 type cure struct {
 	keep, outside string
-	// holders names the nodes that have copies of the vbucket. It is only set if the operator has
-	// to choose one of these nodes. The choice applies to all vbuckets in the recommended command,
-	// so only vbuckets on the same nodes can share a command.
+	// holders names the nodes that have copies of the vbucket, if the operator has to choose which
+	// copy to keep. One keep-copy command keeps the copies of a single node, so only vbuckets on
+	// the same nodes can be grouped.
 	holders string
 }
 

@@ -9,10 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Deleted returns findings about the unreadable documents that the command keep-copy has deleted.
-// They say how to restore exactly those documents, and may suggest several sources to restore from.
-// The operator can try one source after another, because a restore doesn't overwrite existing
-// documents.
+// Deleted tells the operator which unreadable documents keep-copy has deleted, and how to restore
+// them. It returns a [Finding] for each possible source. The operator can try the sources in turn,
+// because a restore doesn't overwrite existing documents.
 func Deleted(all []cluster.DeletedDocuments) (found []Finding) {
 	for _, d := range all {
 		addSource := func(text, folder string) {

@@ -103,8 +103,9 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// ManagerAdvice returns advice on how to get back to three working managers. If a manager or etcd
-// member is down, the advice calls its machine by the name of the KV node on the same host.
+// ManagerAdvice returns advice for a cluster in which managers or etcd members are down, or are too
+// few to survive a failure. The list of members is used to find the node name of each affected
+// machine.
 func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
 	if m == nil {
 		return nil

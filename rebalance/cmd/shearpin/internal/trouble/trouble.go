@@ -20,10 +20,11 @@ type Level string
 
 // The levels.
 const (
-	// Critical means that clients or data are affected now, or that nothing is repaired until an
-	// operator decides.
+	// Critical means that clients or data are affected now, or that a repair is blocked until an
+	// operator steps in.
 	Critical Level = "critical"
-	// Warning means that the next fault may do harm, or that something has failed.
+	// Warning means that the cluster is less able to survive a failure, for example because
+	// replicas are missing, or that an operation has failed.
 	Warning Level = "warning"
 	// Note is not a problem, but explains what the cluster is doing.
 	Note Level = "note"
@@ -68,12 +69,12 @@ func vbucketFinding(level Level, bucket string, vbuckets int, condition string) 
 	return f
 }
 
-// Buckets calls the given function for each bucket, and collects the findings that it returns. The
-// function doesn't see the problems that are caused by nodes being down, because [Outage] reports
-// those.
+// Buckets calls its function argument for each bucket, and collects the resulting [Finding] values.
+// It first removes from each bucket's status the problems that are caused by nodes being down,
+// because [Outage] reports those.
 //
-// If many buckets have vbuckets in the same condition, such as too few replicas, their findings are
-// merged into one, because they have a common cause, such as a failover.
+// If many buckets have the same problem, such as too few replicas, Buckets merges their findings
+// into one.
 func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found []Finding) {
 	var all []Finding
 	buckets, vbuckets := map[string]int{}, map[string]int{}
@@ -121,8 +122,8 @@ type Report struct {
 }
 
 // Of builds the report for a cluster from its status and the list of replications that are not up.
-// The report is self-contained: it also has findings for the problems that the terminal would show
-// in tables.
+// The report is self-contained: it includes even those problems that "shearpin status" shows in its
+// tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
 	down, others := goneWithCopies(s.Status), s.Status
@@ -262,8 +263,8 @@ func (r *Report) nodes(s cluster.Status) {
 	}
 }
 
-// shownReplications limits the findings about replications, of which there is one for each bucket
-// and pair of nodes.
+// shownReplications limits how many broken replications are reported individually. There can be
+// many, because each bucket has a replication for each pair of nodes.
 const shownReplications = 5
 
 // replications adds findings for broken replications, except those that are explained by a node
@@ -311,9 +312,10 @@ func (r *Report) rebalance(s cluster.Status) {
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
 	// If the last rebalance failed before it had removed its nodes, the recommended command must
-	// name those nodes again, or the new rebalance would move vbuckets back to them. Skip this if
-	// the last report is about a graceful failover. Its nodes can only be active members because an
-	// operator has added them back, so they are meant to stay.
+	// name those nodes again, or the new rebalance would move vbuckets back to them.
+	//
+	// A graceful failover is different. If a node that it removed is active again, an operator has
+	// added that node back and wants it to stay.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

@@ -95,10 +95,12 @@ type Callers struct {
 	OwnPage bool
 }
 
-// Check refuses requests that a web page could make a browser on this machine send. A page can
-// point its own domain name at this machine, but the Host and Origin headers then reveal that name.
-// A page also cannot send JSON without a preflight request. The result status is the HTTP status
-// for err.
+// Check refuses requests that a web page could make a browser on this machine send. With the error,
+// it returns the HTTP status to respond with.
+//
+// It checks the Host and Origin headers, which give away a page that has pointed its own domain
+// name at this machine. It also requires request bodies to be JSON, which another site can't send
+// without a CORS preflight.
 func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	origin, kind := r.Header.Get("Origin"), r.Header.Get("Content-Type")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead

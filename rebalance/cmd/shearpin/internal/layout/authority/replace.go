@@ -34,9 +34,8 @@ func authorities(c *layout.Cluster) []authority {
 }
 
 // Trusted returns the path, relative to the private folder, of the CA certificates that machines
-// should currently trust. Normally that is the path passed as usual. During a CA replacement, it is
-// instead the file with the given name in [layout.BothCAs], which contains both the old and the new
-// CAs.
+// should currently trust. Normally it returns its last argument. During a CA replacement, it
+// returns the named file in [layout.BothCAs], which contains both the old and the new CAs.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)
@@ -105,8 +104,8 @@ func Trust(c *layout.Cluster, dir string) error {
 	return nil
 }
 
-// copies returns the paths of all copies of a file in the operator's folder. It looks for the
-// file's name in each of [layout.Cluster.Folders].
+// copies returns the paths of all existing copies of a shared file, such as a CA certificate. Each
+// of the [layout.Cluster.Folders] in dir may have its own copy.
 func copies(c *layout.Cluster, dir, name string) (paths []string) {
 	for _, folder := range c.Folders() {
 		if layout.Exists(dir, folder, name) {
@@ -151,8 +150,8 @@ func makeAuthorities(c *layout.Cluster, dir string) error {
 }
 
 // bundle merges several copies of a CA file into one, in which each certificate appears once. The
-// copies are normally identical. They can differ if an earlier CA replacement was left half done
-// because the operator's private folder was lost.
+// copies are normally identical, but an abandoned CA replacement can leave different CAs in
+// different hosts' folders.
 func bundle(paths []string) (all []byte, err error) {
 	for _, path := range paths {
 		rest, err := os.ReadFile(path)
@@ -178,8 +177,10 @@ func Expired(c *layout.Cluster, dir string) bool {
 	})
 }
 
-// Install deletes the old CAs and all certificates that they have issued, and copies in the new
-// CAs. It removes NextCAs last, so that an interrupted call can be repeated.
+// Install puts the new CAs from [layout.NextCAs] into use. It copies them over the old CAs in
+// [layout.Private], and deletes the certificates that the old CAs have issued.
+//
+// Install removes NextCAs last, so that an interrupted call can be repeated.
 func Install(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	for _, a := range authorities(c) {

@@ -52,21 +52,21 @@ var listKeys = []string{"nodes", "managers", "etcd.endpoints", initialCluster, i
 // Inheritance builds the configuration files for a host that joins a running cluster (the heir), by
 // copying the settings of a machine that is already running (the donor).
 type Inheritance struct {
-	// Files lists the files that must be copied to the joining host, because its inherited settings
-	// refer to them. Each key is a path on the running machine, and its value is the destination,
+	// Files lists the files that the copied settings refer to, which the joining host therefore
+	// needs too. Each key is a path on the source machine, and its value is the destination,
 	// relative to /etc/shearpin.
 	Files map[string]string
-	// Notes are messages for the operator. They say where the joining host's settings differ from
-	// those of the machine that it inherits from.
+	// Notes tell the operator where the joining host's settings differ from those of the machine
+	// that they were copied from.
 	Notes []string
 
 	cluster     *layout.Cluster
 	donor, heir layout.Host
 }
 
-// NewInheritance returns the Inheritance for the joining host heir. The argument agent is the
-// content of agent.yaml on the donor, the running machine whose settings are inherited. The node
-// name in that file tells NewInheritance which host the donor is.
+// NewInheritance returns an [Inheritance] for the given joining host. The last argument is the
+// content of agent.yaml on the running machine whose settings are to be copied. The node name in
+// that file identifies the machine.
 func NewInheritance(c *layout.Cluster, heir layout.Host, agent []byte) (*Inheritance, error) {
 	var file struct{ Node string }
 	if err := yaml.Unmarshal(agent, &file); err != nil {
@@ -140,9 +140,9 @@ func (v versions) section(key string) versions {
 	return versions{of(v.donor), of(v.donorDefault), of(v.heir), of(v.heirDefault)}
 }
 
-// mergeSection merges one section of a configuration file. For each key that either machine has in
-// that section, it returns the value that the joining host should get. A nil value means that the
-// key must be left out.
+// mergeSection builds one section of a joining host's configuration file, by merging that host's
+// own settings with those of a running machine. A nil value in the result means that the key must
+// be left out.
 func (in *Inheritance) mergeSection(file, prefix string, v versions) (merged yaml.MapSlice) {
 	for _, item := range slices.Concat(v.donor, v.heir) {
 		if !slices.ContainsFunc(merged, func(done yaml.MapItem) bool { return done.Key == item.Key }) {
@@ -234,15 +234,7 @@ func (in *Inheritance) adoptFiles(key string, setting any) any {
 }
 
 // adoptFile arranges for a file on the running machine to be copied to the joining host, by adding
-// it to in.Files. It returns the file's path on the joining host, relative to /etc/shearpin. CA
-// files, keys and certificates that are issued for the joining host are not copied.
-//
-// A file from outside /etc/shearpin is copied to below /etc/shearpin/inherited instead of to its
-// original path, for two reasons:
-//
-//   - The configuration can then be checked before anything is installed.
-//   - Files are installed as root, so the running machine must not get to choose an arbitrary
-//     destination.
+// it to in.Files. It returns the file's path on the joining host, relative to /etc/shearpin.
 func (in *Inheritance) adoptFile(name string) string {
 	const home = "/etc/shearpin/"
 	absolute := path.Clean(name)
@@ -251,9 +243,14 @@ func (in *Inheritance) adoptFile(name string) string {
 	}
 	local, isInside := strings.CutPrefix(absolute, home)
 	if !isInside {
+		// Keep the copy below /etc/shearpin. Files are installed as root, so the running machine
+		// must not get to choose an arbitrary destination. A relative path also lets us check the
+		// configuration in a temporary folder before installing it.
 		local = "inherited" + absolute
 		in.notef("%s gets the file %s from %s, saved as %s", in.heir.Name, absolute, in.donor.Name, home+local)
 	}
+	// Don't copy the files that the joining host gets anyway: the CAs, and its own keys and
+	// certificates.
 	issued := slices.Concat(in.cluster.KeyPairs(in.heir), []string{"ca", "etcd-ca"})
 	if !slices.ContainsFunc(issued, func(pair string) bool { return local == pair+".pem" || local == pair+".key" }) {
 		in.Files[name] = local

@@ -17,12 +17,12 @@ import (
 // to parse JSON or YAML. The running script pipes a machine's output into the shearpin program,
 // which calls these functions: see operator/decide.sh.
 
-// CheckNodes detects an outdated operator's folder. It returns an error if a machine reports a node
-// whose name or address is not among the given ones, which come from the folder. If no addresses
-// are given, addresses aren't checked.
+// CheckNodes returns an error if the cluster has a node whose name or address isn't in the given
+// lists. That suggests that the operator's description of the cluster is out of date. An empty list
+// of addresses allows any address.
 //
-// The machine's report is either the output of "shearpin nodes --json", or a manager's
-// configuration file. In a configuration file, only the addresses are checked.
+// The first argument lists the cluster's nodes. It is either the output of "shearpin nodes --json",
+// or a manager's configuration file, in which only the addresses are checked.
 func CheckNodes(answer []byte, names, addresses []string) error {
 	const stale = "The folder is out of date, or the machine belongs to another cluster. Get a copy from whoever made the last change"
 	var listed struct{ Nodes []struct{ Name, Addr string } }

@@ -6,11 +6,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// caPlan starts the plan for one phase of a CA replacement: "trust", "switch" or "drop". It adds
-// the opening steps that all three phases share. The hosts in the out list are skipped.
+// caPlan returns a [Plan] with the opening steps for one phase of a CA replacement: "trust",
+// "switch" or "drop". The plan skips the given hosts.
 //
-// If the whole replacement turns out to be finished already, the plan's script exits early. The
-// ended parameter is its exit status in that case.
+// If the replacement has already finished, the plan stops early, with the second argument as its
+// exit status.
 func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Plan {
 	p := &Plan{Notes: []string{note}, command: layout.CommandLine("replace-ca", step)}
 	pl.claim(p, nil, nil)
@@ -57,7 +57,10 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 
 // SwitchPlan returns the plan for the second step of a CA replacement, which installs new keys and
 // certificates on the machines. The first two arguments are the hosts to skip and the hosts to
-// update. Call folder.Switch first, and pass its result as outKeys.
+// update.
+//
+// Call folder.Switch first. It returns outKeys, the hashes of the skipped hosts' agent keys, which
+// the plan saves in [layout.Switched].
 func (pl Planner) SwitchPlan(out, hosts []layout.Host, outKeys []string) *Plan {
 	p := pl.caPlan("switch", "1", out, "Nothing restarts. Clients that don't trust the new CA yet can't connect any more.")
 	pl.requireTrust(p, "it may lack the new CAs, and would then be locked out; use --without NAME to accept this", hosts)
@@ -103,12 +106,9 @@ const agentsRestart = "Agents and managers restart, which delays durable writes 
 
 func (p *Plan) awaitAgents() { p.add("Wait for all agents", onManager(awaitAgents)) }
 
-// requireTrust adds steps that stop the plan unless all of the following hold:
-//
-//   - The operator's folder has switched to the new CAs.
-//   - The given hosts are up. If one isn't, the error includes the given reason why it can't be
-//     skipped.
-//   - The given hosts trust the new CAs.
+// requireTrust adds steps that stop the plan unless folder.Switch has put the new CAs into use, and
+// the given hosts are up and trust those CAs. The string argument goes into the error message for a
+// host that is down.
 func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)),
 		"shearpin machines replace-ca switch comes first.")
@@ -139,9 +139,8 @@ func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 
 // restartEtcd adds steps that restart etcd on the managers' hosts, one host at a time.
 //
-// If awaitOthers is true, each restart is preceded by a wait until the other etcd members are
-// healthy, and a final wait follows the last restart. These waits ignore the members on skipped
-// hosts, which are passed as the out list.
+// If awaitOthers is true, the plan waits for the other etcd members to be healthy before each
+// restart, and once more at the end. The first list names hosts that the plan doesn't wait for.
 func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers bool) {
 	if pl.Managers == 1 {
 		return
@@ -158,10 +157,9 @@ func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers 
 	}
 }
 
-// updateCopies returns a command that refreshes the copies of shared files, such as CA
-// certificates, within the operator's folder. The new versions are in the given subdirectory of the
-// private folder. The command copies each one into the [layout.Cluster.Folders], but only where a
-// file of that name already exists.
+// updateCopies returns a command that refreshes shared files, such as CA certificates, in each of
+// the [layout.Cluster.Folders]. The new versions come from the given subdirectory of
+// [layout.Private]. The command only overwrites existing files.
 func (pl Planner) updateCopies(source string) Command {
 	words := []string{"update_copies", privatePath(pl.dir, source)}
 	for _, folder := range pl.Folders() {

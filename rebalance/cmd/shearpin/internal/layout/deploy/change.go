@@ -81,12 +81,11 @@ func (p *Plan) recordReplacement() {
 		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
 }
 
-// startsOver reports whether the operator has repeated the command line of a finished change, and
-// this begins a new change. That happens after a replacement in which the new machines took the
-// names of the old ones: the same command now replaces the new machines.
+// startsOver reports whether the operator has repeated a finished replacement, and would thereby
+// replace the new machines too. That can happen if the new machines took the names of the old ones.
 //
-// This may be a mistake. If the first command was killed during its last step, the operator may
-// believe that it is unfinished, and only want to resume it.
+// The plan warns about this, because the operator may believe that the first run was interrupted,
+// and only want to resume it.
 func (pl Planner) startsOver() bool { return pl.Request.Follows == pl.ChangeCommand() }
 
 func (pl Planner) checks(p *Plan, arriving []layout.Host) {
@@ -191,8 +190,8 @@ func stillThere(l layout.Leaving) []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.Host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
 
-// isThere is a silent version of [stillThere]. Its conditions aren't shown in the plan's list of
-// steps, and print no message if they cause a step to be skipped.
+// isThere returns conditions that hold if a retired host's machine is up, and still has that host's
+// agent key. Unlike those from [stillThere], they are hidden from the operator and print nothing.
 func isThere(l layout.Leaving) []Condition {
 	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.Host(), "has_key", l.Key)}}
 }
@@ -265,9 +264,9 @@ func (pl Planner) moveOnlyManager(p *Plan) {
 			parts = append(parts, stop.guardedShell()+";", take.guardedShell()+";")
 		}
 	}
-	// Start the manager on the new host. If no store has arrived there, fail and point the operator
-	// to the runbook. But first wait for that host's engine, which may still be starting, because
-	// the runbook's commands need it.
+	// Start the manager on the new host. If the store couldn't be copied there, fail and point the
+	// operator to the runbook. Before failing, wait for the host's engine to start, because the
+	// runbook's commands need it.
 	start := on(successor, hasStore, `|| { await_engine || true; fail "`+successor.Address,
 		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; }; start shearpin`)
 	p.add("Move the only manager and its store to "+successor.Name, locally(append(parts, start.shell())...))

@@ -14,12 +14,10 @@ import (
 
 const compareFolder = "Check that the folder is up to date"
 
-// claim adds a step that locks the machines against other operators' commands, and checks that the
-// operator's folder is up to date.
+// claim adds a step that locks the machines against other operators' commands. The step fails if
+// the machines have recorded a change that is missing from this operator's [layout.History].
 //
-// The folder is up to date if its history of changes includes what each machine has recorded. The
-// check ignores joining hosts that haven't been set up yet, because they aren't part of the
-// cluster.
+// Joining hosts that haven't been set up yet are ignored, because they aren't part of the cluster.
 func (pl Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
 	p.require("Lock the machines, and check that the folder is up to date",
 		pl.compare("new_run;", joining, leaving), "No machine has been changed.")
@@ -54,12 +52,12 @@ func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.
 		pl.compareUnrecorded(joining, known))
 }
 
-// compareUnrecorded returns shell code for a fallback check that the operator's folder is up to
-// date. The usual check compares histories of changes, so it doesn't work if the machines have
-// recorded none. The fallback compares the folder's contents instead:
+// compareUnrecorded returns shell code that checks that the operator's files match the running
+// cluster. It is the fallback for machines that have no [layout.History] to compare. The code
+// checks:
 //
-//   - the CAs and the lists of managers and nodes, against the managers' machines;
-//   - the engines' password and the agents' keys, against all machines.
+//   - the CAs and the lists of managers and nodes, on the managers' machines;
+//   - the engines' password and the agents' keys, on all machines.
 func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	managers, cas := pl.ManagerHosts(), "ca.pem etcd-ca.pem"
 	if pl.IsUnfinished() {
@@ -97,15 +95,13 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	return text.String()
 }
 
-// begin adds the step that writes "began" to the history of changes, and sends the history to the
-// machines. Earlier steps of the plan must only check things, and later steps may change machines.
-//
-// Machines that are being retired get the history too. Another operator may have an outdated folder
-// that lists only those machines, and only they could then tell that operator that the folder is
-// outdated.
+// begin adds a step that records the start of the plan in the [layout.History], and sends the
+// history to the machines. Earlier steps must not change any machine.
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {
+		// Send the history to the retired machines too. An operator with an outdated folder may
+		// contact no other machines, and must still learn of this change.
 		for _, l := range pl.WithoutSuccessor() {
 			words = append(words, `"$(if`, allTrue(isThere(l))+"; then echo", l.Address+`; fi)"`)
 		}
@@ -156,8 +152,9 @@ func (p *Plan) Remind(dir string) {
 	}
 }
 
-// FetchPlan returns a plan that fetches the history and the encrypted folder from each machine that
-// is up, for folder.Update. The argument to is the destination directory.
+// FetchPlan returns a plan that downloads the input for folder.Update into the given directory.
+// Each machine that is up supplies its [layout.History], and its encrypted copy of the operator's
+// files.
 func (pl Planner) FetchPlan(to string) *Plan {
 	p := &Plan{}
 	for _, h := range pl.Hosts {

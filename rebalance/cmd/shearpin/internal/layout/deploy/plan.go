@@ -35,7 +35,8 @@ type Plan struct {
 	// Notes are what the operator should know before agreeing, such as the effect on clients.
 	Notes []string
 	Steps []Step
-	// Operator is set by the caller that runs or prints the plan.
+	// Operator holds the settings for running the plan, such as the ssh login. The caller fills it
+	// in before running or printing the plan.
 	Operator Operator
 
 	// The command field is the command line that runs this plan again, and is what the history of
@@ -74,9 +75,9 @@ type Step struct {
 type Condition struct {
 	Command
 
-	// Name describes the condition in the list of steps that the operator sees. If it is empty, the
-	// condition isn't shown. That suits conditions that only exist so that an interrupted plan can
-	// be run again.
+	// Name describes the condition in the list of steps that the operator sees. Leave it empty to
+	// hide the condition, for example if it merely skips work that an interrupted run has already
+	// done.
 	Name string
 }
 
@@ -93,9 +94,9 @@ type Command struct {
 	// must be quoted for the shell. The target machine gets a temporary copy of the folder, and the
 	// command finds it at $files.
 	Files string
-	// Heir is an alternative to Files for a host that is joining the cluster, and holds that host's
-	// name. The host's folder is sent along with the command, but its configuration files are first
-	// merged with those of a running machine. [Planner.chooseDonor] picks that machine.
+	// Heir, if set instead of Files, names a host that is joining the cluster. $files then holds
+	// the files generated for that host, with settings copied from a running machine.
+	// [Planner.chooseDonor] picks that machine.
 	Heir string
 	// Input lists commands whose output is piped into this command. The pipeline ignores their exit
 	// statuses, so this command must itself detect incomplete input, and fail.

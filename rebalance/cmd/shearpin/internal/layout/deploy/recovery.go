@@ -20,8 +20,8 @@ func (pl Planner) recoverStore(args string) string {
 // ForecastPlan returns a read-only plan that prepares for recovering from the loss of etcd's
 // quorum. It checks that a recovery is necessary and possible, and prints which data would be lost.
 //
-// Run it before calling folder.Write. That call generates a new password in the operator's folder,
-// which the machines don't know yet.
+// Run it before folder.Write generates a new engine password, which the machines won't know until
+// the recovery installs it.
 func (pl Planner) ForecastPlan() *Plan {
 	p, manager := &Plan{}, pl.Hosts[0]
 	p.add(compareFolder, pl.compare("", pl.Named(pl.Change.Joining), pl.Change.Leaving))
@@ -69,8 +69,8 @@ func (pl Planner) recoverFirst(p *Plan) {
 		return
 	}
 	manager, old := pl.Hosts[0], oldEtcd(pl.Change.Recovery)
-	// The store must only be recovered once, even if the plan is run again. Recovering it fails
-	// over the lost nodes by name, and on a later run those names may belong to their replacements.
+	// Recover the store only once, even if the plan is run again. That step includes a failover of
+	// the lost nodes, and by a later run their names may belong to their replacements.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
 		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+

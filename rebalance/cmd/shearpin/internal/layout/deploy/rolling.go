@@ -21,7 +21,8 @@ type Rolling struct {
 	Package, Digest string
 	// Force installs the package even if its release may be unable to read the store.
 	Force bool
-	// StoreTooNew means that no manager leads, because the installed release can't read the store.
+	// The caller sets StoreTooNew if no manager leads because the installed release can't read the
+	// store. The upgrade then skips the steps that need a leader.
 	StoreTooNew bool
 	// Command is an optional shell command from the operator. It runs on each machine while that
 	// machine's engine is stopped.
@@ -41,7 +42,9 @@ type Rolling struct {
 	// restarted engine before its node is added back. That wait is extended for as long as the
 	// engine makes progress in loading its data.
 	Timeout, AddBackTimeout time.Duration
-	// Leader is the name of the leading manager's host, if it is known.
+	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles
+	// these hosts first. Otherwise it would get stuck, because it waits for the rest of the cluster
+	// to be healthy before it touches a host.
 	Leader string
 	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles
 	// these hosts first, because it would wait for their problems to go away before touching any
@@ -107,23 +110,21 @@ func unfinishedCommand(dir string) string {
 //   - r has Abandon set, so that the operator can give up.
 func (r *Rolling) mayReplaceWork() bool { return r.Command != "" || r.Package != "" || r.Abandon }
 
-// protectOtherWork makes the plan fail if a different rolling restart or upgrade is unfinished,
-// unless [Rolling.mayReplaceWork] allows superseding it.
+// protectOtherWork makes the plan fail if a different rolling restart or upgrade is unfinished. It
+// does nothing if r may supersede that work: see [Rolling.mayReplaceWork].
 //
-// The check reads the progress markers, and is appended to the plan's last step. So that step must
-// be the one that fetches the markers from the machines.
+// The plan's last step must be the one that fetches the progress markers, because the check is
+// appended to that step and reads them.
 func (r *Rolling) protectOtherWork(p *Plan) {
 	if !r.mayReplaceWork() {
 		p.Steps[len(p.Steps)-1].Run += "; refuse_to_drop_work " + advice.Word(r.repeatCommand())
 	}
 }
 
-// begunMarker returns the name of the marker file that exists while a host is being restarted,
-// which is when its node may be failed over.
+// begunMarker returns the name of the marker file that exists while a host is being restarted.
 //
-// Other markers have a hash of the package and the operator's command in their names: see
-// [Rolling.mark]. This one doesn't, so that a run with a corrected command can still tell which
-// host was interrupted.
+// Unlike the names from [Rolling.mark], this name doesn't depend on what the operator asked to run
+// or install. A run with a corrected command can therefore still tell which host was interrupted.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
 // remaining splits hosts into those that still need the restart or upgrade, and those that are
@@ -209,9 +210,9 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	// restart is over. Skip both after a forced upgrade, because the new release may be unable to
 	// read the store, and then no manager can lead.
 	if !r.Force {
-		// The status may report problems that keep newly started clients from using the cluster.
-		// Don't wait for those to go away. If the restart or upgrade hasn't cured them, the plan
-		// would never finish.
+		// Wait for the cluster to be healthy, but ignore problems that only affect newly started
+		// clients. The restart or upgrade may not have cured those, and waiting for them could take
+		// forever.
 		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
 	}
@@ -223,8 +224,8 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 // The plan checks that the operator's folder is up to date, and copies the progress markers from
 // the machines into the folder.
 //
-// The plan fails if it finds a different restart or upgrade unfinished, and the requested work may
-// not supersede it. That applies to a restart without a Command.
+// If the requested work is a restart without a Command, the plan fails while a different restart or
+// upgrade is unfinished.
 func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	p := pl.CheckPlan()
 	p.Steps[0].Run += "; " + pl.fetchMarks().Run
@@ -283,10 +284,10 @@ func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
-		// The wait normally also lasts until no problem keeps newly started clients from using the
-		// cluster. Drop that requirement if nodes already had problems before the upgrade, because
-		// the upgrade may be a rollback of the faulty release that causes them. This is safe for
-		// clients, since an upgrade restarts no engine.
+		// Before upgrading a host, we normally wait until new clients can use the cluster. Drop
+		// that requirement if nodes already had problems, because the upgrade may be a rollback of
+		// the release that causes them. This is safe for clients, since an upgrade restarts no
+		// engine.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}
@@ -306,9 +307,9 @@ func (r *roller) restart(h layout.Host) {
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart(h)
 	r.settle("--turn "+h.Name, before, r.lacks(begunMarker(h)))
-	// The wait above is skipped when we resume an interrupted restart of this host. Its node may be
-	// failed over by then, so the wait would never end. The next step runs in that case too, so it
-	// makes its own check of the cluster's health.
+	// The next step checks the cluster's health itself, because a resumed restart skips the settle
+	// step above. The host's node may already be failed over, in which case the cluster would never
+	// settle.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers --turn "+h.Name)+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
@@ -366,9 +367,8 @@ func (r *roller) rebalanceWhenUp() string {
 	return r.wait("--idle --up") + "; confirm_lock; " + r.shearpin("rebalance")
 }
 
-// settle adds a step that runs "shearpin wait --settled", which waits until the cluster is healthy
-// and balanced enough to spare a machine. The excuse parameter holds extra flags for that command
-// that make it tolerate certain problems, such as --ignore-clients.
+// settle adds a step to the plan that waits until it is safe to take a machine out of service. The
+// step runs "shearpin wait --settled" with the given extra flags, such as --ignore-clients.
 func (r *roller) settle(excuse string, conditions ...Condition) {
 	flags := "--settled"
 	if r.Package != "" {

@@ -35,7 +35,8 @@ func (pl Planner) SecretsPlan() *Plan {
 		if pl.HasManager(h) {
 			files = strings.Join(layout.Secrets, " ")
 		}
-		// The restart also ends requests that were made with the old tokens.
+		// Restart the agent and the manager, so that they load the new secrets and end any requests
+		// that were authorised with the old tokens.
 		p.add("Use the new password and tokens on "+h.Name,
 			on(h, "use_secrets", files+"; restart_outdated shearpin-agent shearpin").with(next))
 	}

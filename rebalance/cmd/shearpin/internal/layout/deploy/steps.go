@@ -23,8 +23,8 @@ func on(h layout.Host, words ...string) Command {
 	return Command{On: h.Address, Run: strings.TrimSpace(strings.Join(words, " "))}
 }
 
-// withFiles returns a command that runs on a host, and has a copy of that host's subfolder of the
-// operator's folder at $files.
+// withFiles returns a [Command] that runs on a host, and sends along the files that were generated
+// for that host in dir. The command finds them in $files.
 func withFiles(dir string, h layout.Host, words ...string) Command {
 	return on(h, words...).with(hostFolder(h, dir))
 }
@@ -62,8 +62,8 @@ func hostFolder(h layout.Host, dir string) string { return shellPath(dir) + "/" 
 // privatePath returns a path in the private folder, quoted for the shell.
 func privatePath(dir, name string) string { return shellPath(dir) + "/" + layout.Private + "/" + name }
 
-// isUp returns a condition that skips a step if h is down. If a step was skipped, the plan ends by
-// asking the operator to run it again.
+// isUp returns a condition that holds if h is up. If h is down, the step is skipped, and the
+// operator is asked at the end to repeat the plan once h is back.
 func isUp(h layout.Host) Condition { return Condition{locally("up_or_skipped", h.Address), "it is up"} }
 
 func (p *Plan) add(name string, command Command, conditions ...Condition) {
@@ -182,10 +182,9 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	// If hosts are joining an existing cluster, require that the machine of one of its managers
-	// responds. Otherwise the earlier check that the operator's folder is up to date could be
-	// meaningless. That check passes if any machine responds, even a new one that knows nothing
-	// about the cluster.
+	// If hosts are joining an existing cluster, require an answer from at least one manager's
+	// machine. New machines know nothing about the cluster, so their answers can't reveal that the
+	// operator's files are out of date.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

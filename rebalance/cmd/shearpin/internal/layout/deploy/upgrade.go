@@ -19,8 +19,8 @@ func (r *roller) checkRelease(manager layout.Host) {
 		"This run has changed no machine.")
 }
 
-// StoreTooNewPlan returns a plan that succeeds only if the managers can't lead because the store's
-// format is too new for them.
+// StoreTooNewPlan returns a plan that checks why the cluster has no leader. The plan succeeds if a
+// manager's machine confirms that the store's format is too new for it, and fails otherwise.
 func (pl Planner) StoreTooNewPlan() *Plan {
 	p := &Plan{}
 	tests := layout.Texts(pl.ManagerHosts(), func(h layout.Host) string { return on(h, "is_store_too_new").shell() })

@@ -15,8 +15,8 @@ import (
 // configuration key refers to this file, so [Inherit] has to copy it explicitly.
 const retiredManagers = "retired-managers.pem"
 
-// Heir holds the files for a host that joins a running cluster: the files in the host's folder,
-// merged with the settings of a running machine.
+// Heir holds the configuration files and keys to install on a host that joins a running cluster.
+// Its configuration includes settings copied from a running machine: see [Inherit].
 type Heir struct {
 	*configs.Inheritance
 

@@ -58,8 +58,8 @@ func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string,
 // rekey generates a new engine password and a new CA for etcd in the operator's folder, so that a
 // [layout.Recovery] locks out the lost machines. It only does so once per recovery.
 //
-// It deletes the hosts' copies of the old password and their etcd keys and certificates. [Write]
-// then recreates them.
+// It also deletes the old password and etcd keys from the remaining hosts' subfolders, so that
+// [Write] creates new ones.
 func rekey(c *layout.Cluster, dir string) error {
 	if c.Change == nil || c.Change.Recovery == nil || c.Change.Recovery.Rekeyed {
 		return nil

@@ -25,14 +25,13 @@ const undo = "undo"
 type Snapshot string
 
 const (
-	// BeforeCommand is the snapshot that a command takes before it edits the folder. It is deleted
-	// when the command begins to change machines. So if it still exists when the command ends, the
-	// command restores it, to undo the edits. If the command is killed, the next command does that.
+	// BeforeCommand is the snapshot that a command takes before it edits the operator's folder. If
+	// the command ends without changing any machine, the snapshot is restored, so that the folder
+	// still describes the machines. After a crash, the next command restores it.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is the snapshot that "shearpin machines cancel" restores; nothing else does. It
-	// is kept when a command prints its script instead of running it, and shows the folder as it
-	// was before that command. Printing more scripts doesn't replace it. It is deleted when one of
-	// the scripts begins to change machines.
+	// BeforeScripts is the snapshot that "shearpin machines cancel" restores. It shows the
+	// operator's folder as it was before the first command with --script whose script hasn't run
+	// yet. It is deleted when such a script begins to change machines.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
@@ -59,17 +58,15 @@ func TakeSnapshot(dir string) error {
 		layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
 }
 
-// KeepForScript must be called by a command that prints its script instead of running it. A command
-// that changes no machine normally undoes its edits to the folder when it ends, but the printed
-// script needs those edits.
-//
-// KeepForScript prevents the undo by renaming the [BeforeCommand] snapshot to [BeforeScripts]. If
-// BeforeScripts already exists, it deletes BeforeCommand instead.
+// KeepForScript keeps the current command's edits to dir from being undone when the command ends.
+// Call it if the command prints a shell script instead of changing the machines, because the script
+// will need those edits.
 func KeepForScript(dir string) error {
 	switch {
 	case !BeforeCommand.Exists(dir):
 		return nil
 	case BeforeScripts.Exists(dir):
+		// Keep the older snapshot, so that cancelling undoes the edits for all pending scripts.
 		return errors.Join(os.Remove(BeforeCommand.path(dir)), atomicfile.SyncDir(filepath.Join(dir, layout.Private, undo)))
 	}
 	return atomicfile.Rename(BeforeCommand.path(dir), BeforeScripts.path(dir))
@@ -103,19 +100,14 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory adjusts the snapshot t, so that restoring it doesn't remove lines from the folder's
-// history of changes. It must be given the folder's current contents.
-//
-// The current history is longer than the snapshot's if a plan stopped just after adding its "began"
-// line. Some machines may have received that line, and they would reject a folder without it as
-// outdated. So keepHistory copies the current history into the snapshot.
-//
-// But a history that ends with a "began" line signals an unfinished change, and this change is
-// being undone. So keepHistory also repeats the snapshot's own last line at the end.
+// keepHistory copies the current [layout.History] into the snapshot t, if that history has grown
+// since the snapshot was taken. Machines may already have the new lines, and would consider a
+// restored folder outdated without them.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {
 		e := now[name]
+		// The last line says whether a change is unfinished, so end with the snapshot's last line.
 		e.content = fmt.Appendln(slices.Clip(e.content), cmp.Or(layout.ParseHistory(t[name].content).Last(), "cancelled"))
 		t[name] = e
 	}

@@ -26,9 +26,8 @@ import (
 // machines themselves can't decrypt the copy, as they don't have the CA's key. Neither can an
 // operator who only has an old CA key or an old password.
 
-// outdated is the directory, inside the private folder, in which [Update] saves the old versions of
-// the files that it replaces. They may contain the operator's edits, or the only copy of a
-// machine's keys.
+// outdated is the subdirectory of [layout.Private] in which [Update] saves the files that it
+// replaces. They may contain edits or keys that exist nowhere else.
 const outdated = "outdated"
 
 // sealFormat is the header of an encrypted copy, and identifies its format.
@@ -68,7 +67,7 @@ func Seal(dir string) ([]byte, error) {
 	return aead.Seal([]byte(sealFormat), nil, packed, nil), nil
 }
 
-// record is the history that one machine has stored.
+// A record holds one machine's [layout.History], and its encrypted copy of the operator's files.
 type record struct {
 	host   string
 	lines  layout.Changes
@@ -136,10 +135,9 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// If the histories have diverged, other machines have recorded changes that the chosen machine
-	// hasn't. We discard those changes, but keep their history lines, because those machines would
-	// otherwise still reject the folder as outdated. The extra lines go at the start: the last line
-	// says whether a change is unfinished, so it must stay the same.
+	// Machines reject an operator's folder if its history lacks their latest line. So merge in the
+	// lines from every machine, even for changes that we are discarding. Put the extra lines first,
+	// because the last line says whether a change is unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)
