@@ -101,11 +101,12 @@ func (f From) PID() *PID {
 // Call sends msg to HandleCall and waits for the answer. If the callee answers with Fail, Call
 // returns that error. If the callee dies before answering, Call fails at once with the callee's
 // exit reason (as an *UnansweredError if that is Normal), or with NoProcess if it was already dead.
-// It fails with a *WaitError when ctx ends, and with ErrCallingSelf in the callee's own callbacks.
-// A ctx without a deadline is fine: the call returns at the latest when the callee dies.
 //
-// Use errors.Is to look for [Shutdown] in the error. It is wrapped, so that a process that returns
-// the error has crashed: see [IsNormal].
+// Call fails with a *WaitError when ctx ends, and with ErrCallingSelf in the callee's own
+// callbacks. A ctx without a deadline is fine: the call returns at the latest when the callee dies.
+//
+// Use errors.Is to check for [Shutdown]. A bare Shutdown means an orderly exit (see [IsNormal]), so
+// Call wraps it: a caller that exits with Call's error then counts as crashed.
 func (p *PID) Call(ctx context.Context, msg any) (any, error) {
 	from := callerOf(ctx)
 	k := newCall(from, p, msg)
@@ -129,18 +130,15 @@ func stop(ctx context.Context, from, to *PID, reason error) error {
 		reason = Normal
 	}
 	_, err := newCall(from, to, nil).exchange(ctx, ours, &stopOrder{reason})
-	// The stop succeeded if the process exited with the requested reason. errors.Is alone can't
-	// tell: if we asked for Shutdown and Terminate panicked with Shutdown, it matches, yet the
-	// process has crashed.
+	// The stop succeeded if the process exited with the requested reason. errors.Is alone isn't
+	// enough, because it also matches a crash, such as panic(Shutdown).
 	if actual := to.Reason(); err != NoProcess && errors.Is(actual, reason) && (IsNormal(actual) || !IsNormal(reason)) {
 		return nil
 	}
 	return err
 }
 
-// exchange sends a message to the callee and waits for the call's outcome. For an ordinary call,
-// the message is the call itself. Internal requests, such as Stop and Inspect, send their own
-// message types.
+// exchange sends m to the callee and waits for the call's outcome.
 func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 	from, to := k.from, k.callee
 	if from != nil && from == to {
@@ -228,13 +226,15 @@ type finalReply struct {
 	value any
 }
 
-// ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}:
-// Terminate runs, then the answer is sent, then the process exits. Use it in a HandleCall that then
-// returns the exit reason. The caller knows that Terminate has run, but the process may still be
-// alive, and still hold its name, for a moment. The answer is sent even if Terminate crashes. If
-// HandleCall returns nil instead, the caller waits until the process ends. If the process is killed
-// or dies of an exit signal, the caller gets that reason. If ReplyLast is called several times, the
-// answers are sent in order.
+// ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}. To stop
+// the process and reply, call ReplyLast in HandleCall, and return the exit reason. If the process
+// keeps running, the caller keeps waiting.
+//
+// The answer is sent after Terminate has run, even if Terminate crashes. The process may still be
+// alive, and hold its name, for a moment afterwards. Several answers are sent in order.
+//
+// If the process is killed or dies of an exit signal, the caller gets the exit reason instead of
+// the answer.
 func (c *Context) ReplyLast(from From, v any) {
 	w := c.forLater()
 	w.replies = append(w.replies, finalReply{from, v})
@@ -560,9 +560,11 @@ func (c *Collection) take() (o Outcome, ok, left bool) {
 	return Outcome{Label: k.label, Request: k, Value: k.request.value, Err: k.request.err}, true, left
 }
 
-// handleOutcome makes a completed request available to Wait and Check. It may be called twice for a
-// request that completes while it is being added; the second call does nothing. The callee's lock
-// may be held.
+// handleOutcome makes a completed request available to Wait and Check. A second call for the same
+// request does nothing.
+//
+// It may run under the lock of the process that received the request, so it must not lock that
+// process.
 func (c *Collection) handleOutcome(k *Pending) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

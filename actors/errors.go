@@ -53,8 +53,9 @@ type AlreadyStartedError struct {
 
 func (e *AlreadyStartedError) Error() string { return fmt.Sprintf("name %q is taken", e.Name) }
 
-// WaitError is returned when waiting for a call, stop, start or collection ended early, because the
-// context ended or the caller died. It is also in the [Response] of a request that timed out.
+// WaitError means that a wait ended early, because the context ended or the caller died. Calls,
+// stops, starts and waits on a [Collection] can fail with it. It is also in the [Response] of a
+// request that timed out.
 type WaitError struct {
 	// Op is "call" (also for Stop), "start", or "requests" for a Collection.
 	Op string

@@ -142,8 +142,8 @@ func signal(from, to *PID, reason error) {
 	}
 }
 
-// handleExitSignal delivers an exit signal that p may trap. That includes the signal from a linked
-// process that was killed: its reason, Killed, gets no special treatment here.
+// handleExitSignal delivers an exit signal to p. If p traps exits, the signal becomes a message,
+// even if its reason is Killed.
 //
 // The caller holds p.mu. If the result is true, the signal has killed p, and the caller must call
 // finishExits.

@@ -33,7 +33,8 @@ const (
 )
 
 // These limit how much spare capacity an inbox keeps, in messages: restRoom while the process is
-// idle, and busyRoom while it is busy. A busy inbox may keep more if its batches are that large.
+// idle, and busyRoom while it is busy. Under heavy load, [inbox.take] lets the capacity exceed
+// busyRoom.
 const (
 	restRoom = 16
 	busyRoom = 1024

@@ -27,9 +27,9 @@ type PID struct {
 	// by any goroutine.
 	foreign *actorProcess
 
-	// impl and context may only be used by the goroutine that runs the callbacks. The exception is
-	// a process that dies while no callback is running: the goroutine that completes its exit then
-	// releases their contents.
+	// impl and context may only be used by the goroutine that runs the callbacks. If the process
+	// dies while no callback is running, the goroutine that completes the exit may clear both
+	// fields.
 	impl    Process
 	context Context
 

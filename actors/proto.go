@@ -37,9 +37,11 @@ type Crashed struct {
 	Reason error
 }
 
-// Publish puts an event on the EventStream of the system's ActorSystem, if it has one. It doesn't
-// wait: subscribers get the events of a system in order, from a dedicated goroutine. If they fall
-// 65,536 events behind, newer ones are dropped, and that is logged.
+// Publish puts an event on the EventStream of [System.ActorSystem]. It does nothing if s has no
+// ActorSystem.
+//
+// Publish doesn't wait: a dedicated goroutine delivers the events of s in order. If subscribers
+// fall 65,536 events behind, newer events are dropped, and the loss is logged.
 func Publish[T any](s *System, event T) {
 	if b := s.bridge.Load(); b != nil {
 		b.publish(event)
@@ -202,8 +204,8 @@ func (b *bridge) process(pid *actor.PID) actor.Process {
 }
 
 // outbox runs queued functions in order, in a goroutine that exists only while there are functions
-// to run. The functions call application code, which must neither run under our locks nor interrupt
-// an exit.
+// to run. The functions call application code, which may block or panic, and so must not run under
+// our locks or in the middle of a process's exit.
 type outbox struct {
 	log *slog.Logger
 	// overflow is the message to log after functions have been dropped from a full queue.

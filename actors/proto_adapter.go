@@ -104,9 +104,9 @@ func (a *adapter) post(l *letter) (alive bool) {
 	return true
 }
 
-// toDeadLetters makes a dead letter of a message that the wrapped actor can no longer handle. If
-// the process is still alive, that is put off until it exits, because a request must be answered
-// with the exit reason.
+// toDeadLetters turns a message that the wrapped actor can no longer handle into a dead letter. If
+// the message is a request, its sender must get the exit reason of the process that wraps the
+// actor. So the message is kept until that process has exited.
 func (a *adapter) toDeadLetters(l *letter) {
 	l.bridge = a.bridge
 	if !a.process.watch(&l.at, l) {
@@ -201,9 +201,9 @@ func (a *adapter) Stop(to *actor.PID) {
 	}
 }
 
-// halted is a message that only serves to wake an idle process. Proto.Actor's Stop must overtake
-// queued messages, so it sets the halting flag in the process's state. An idle process wouldn't see
-// the flag until its next message.
+// halted is a message that only serves to wake an idle process. To overtake queued messages,
+// [adapter.Stop] sets the halting flag in the process's state. It then sends halted, because an
+// idle process doesn't check the flag.
 type halted struct{}
 
 // halt carries out Proto.Actor's Stop: it ends the process without handling the messages in its
@@ -236,9 +236,9 @@ func (a alias) current() actor.Process {
 			return d
 		}
 	}
-	// No process of this system has the name, but a newer system may have registered it since. An
-	// actor.PID caches its registry lookup, so messages for the new process can still arrive at
-	// this alias. Forward them to the current entry in the registry.
+	// No process of this [System] has the name, but a newer System may have registered it with
+	// Proto.Actor. An actor.PID caches its registry lookup, so messages for the new process can
+	// still arrive here. Forward them to the registry's current entry.
 	if successor, found := a.actors.ProcessRegistry.GetLocal(a.sys.prefix + a.name); found && successor != actor.Process(a) {
 		return successor
 	}

@@ -11,34 +11,48 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// FromProps returns a process that runs an actor of Proto.Actor in the system's
-// [System.ActorSystem], so that it can be linked, monitored and supervised like any other. Each
-// returned Process may be started only once.
-//
-// Starting the process blocks until the actor has handled its Started message. Proto.Actor never
-// restarts the actor. Any panic, including one in Started, Stopping or Stopped, stops the actor and
-// becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal].
-// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor
-// supervises its own children as usual. Messages to its Parent become dead letters.
-//
-// Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process
-// reaches the actor as a request, and fails if the actor responds with an error. When the actor
-// stops, the messages in its mailbox and its stash become dead letters. Requests in the mailbox are
-// answered with the exit reason. So is a request that the actor was handling when it panicked, even
-// in a continuation of ReenterAfter. The actor runs on its own dispatcher, so it can't be part of a
+// FromProps returns a process that runs an actor of Proto.Actor in [System.ActorSystem], so that
+// the actor can be linked, monitored and supervised like any other process. Each returned Process
+// may be started only once. The actor runs on its own dispatcher, so it can't be part of a
 // simulation.
 //
-// If the process has a name, Proto.Actor's persistence plugin uses that name, after the system's
-// NamePrefix, as the key of the actor's journal. The key of a child is "name/child". The start then
-// waits until no persistent actor of an earlier process with that name is running, so that nothing
-// is added to a journal after it has been replayed. For the same reason, a continuation of
-// ReenterAfter is dropped if its persistent actor has stopped and the process has exited. If an
-// earlier actor has handled Stopping but its children don't stop, the start goes ahead after 5 s,
-// or after half of the init timeout if that is sooner. That actor then never gets Stopped. Without
-// a name, the key changes with each start, and a warning is logged once for each type of actor.
+// # Starting and stopping
 //
-// The start fails if the program is built with a version of Proto.Actor whose internals differ from
-// those of the versions listed in docs/actors.md.
+// Starting the process blocks until the actor has handled its Started message. The start fails if
+// the internals of Proto.Actor differ from those of the versions listed in docs/actors.md.
+//
+// Stopping the process sends the actor Poison, and killing the process sends it Stop. If the actor
+// stops itself, the exit reason is [Normal].
+//
+// Proto.Actor never restarts the actor. Any panic, including one in Started, Stopping or Stopped,
+// stops the actor and becomes the exit reason, as a [*PanicError]. The actor supervises its own
+// children as usual.
+//
+// # Messages
+//
+// Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process
+// reaches the actor as a request, and fails if the actor responds with an error. Messages to the
+// actor's Parent become dead letters.
+//
+// When the actor stops, the messages in its mailbox and its stash become dead letters. Requests in
+// the mailbox are answered with the exit reason. So is a request that the actor was handling when
+// it panicked, even in a continuation of ReenterAfter.
+//
+// # Persistence
+//
+// Give the process a name if the actor uses Proto.Actor's persistence plugin. The key of the
+// actor's journal is the system's NamePrefix followed by "name", or by "name/child" for a child.
+// Without a name, the key changes with each start, and a warning is logged once for each type of
+// actor.
+//
+// After a restart, an old actor must not write to a journal that the new actor has replayed. Three
+// rules ensure this:
+//
+//   - The new process waits for the old persistent actors to stop.
+//   - If an old actor has handled Stopping but its children don't stop, the new process waits only
+//     5 s, or half of the init timeout if that is shorter. The old actor never gets Stopped.
+//   - A continuation of ReenterAfter is dropped if its persistent actor has stopped and the process
+//     has exited.
 func FromProps(props *actor.Props) Process {
 	ap := &actorProcess{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
 	ap.backlog.Store(1)
@@ -62,12 +76,11 @@ type actorProcess struct {
 	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is
 	// not supported.
 	unsupported error
-	// backlog keeps messages from Proto.Actor in order. Normally it is 0, and senders post straight
-	// to the actor's own mailbox, which may block them, or drop or reorder messages. Otherwise
-	// messages queue in the process's mailbox, and the process forwards them to the actor.
+	// backlog counts the messages from Proto.Actor that the process has yet to forward to the
+	// actor. Init counts as one more until it returns.
 	//
-	// backlog is the number of messages that are waiting to be forwarded. Init counts as one more
-	// until it returns, so that all messages queue until then.
+	// While backlog is 0, senders post straight to the actor. Otherwise they post to the process,
+	// so that their messages don't overtake the waiting ones.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.
@@ -77,9 +90,9 @@ type actorProcess struct {
 	// request to stop the actor.
 	failure, stopReason atomic.Pointer[error]
 	failedToStart       atomic.Bool
-	// calls maps each call that awaits the actor's response to the [receiver] at which the response
-	// will arrive. A call is identified by its element in the process's list of watchers, a
-	// *node[watcher].
+	// calls holds the calls that the actor has yet to answer. Each key is the *node[watcher] with
+	// which a call watches for the exit of this process. Each value is the [receiver] that gets the
+	// actor's response.
 	calls sync.Map
 }
 

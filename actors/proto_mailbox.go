@@ -3,9 +3,8 @@ package actors
 import "github.com/asynkron/protoactor-go/actor"
 
 // This package observes a supervised actor from outside, by intercepting the calls from the actor's
-// mailbox to its context. It avoids middleware and context decorators, because adding either would
-// change what the actor and its own middleware see: they would get envelopes instead of bare
-// messages, and would see no panics.
+// mailbox to its context. It avoids middleware and context decorators, because those would change
+// the actor's behavior. For example, the actor would get envelopes instead of bare messages.
 //
 // Persistent actors are the exception, since they have middleware anyway. proto_persistence.go
 // gives them both middleware and a decorator.
@@ -75,9 +74,9 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 	returned := false
 	defer func() {
-		// System messages include the continuations of ReenterAfter, which may still owe the
-		// response to a request. If one panics, save its request from the context, so that
-		// handleCrash can answer it with the exit reason.
+		// A continuation of ReenterAfter runs as a system message, and may panic before it has
+		// answered a request. Save that request, so that handleCrash can answer it with the exit
+		// reason.
 		if !returned && m.context.Sender() != nil {
 			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
 		}

@@ -67,8 +67,8 @@ func (ap *actorProcess) addPersistenceHooks(original *actor.Props) (*actor.Props
 	if err != nil {
 		return nil, err
 	}
-	// Put our hook ahead of the actor's own OnInit hooks. Ours adds a context decorator, which only
-	// works until Proto.Actor has applied the decorators, and the other hooks may trigger that.
+	// Our hook adds a context decorator, so it must run before Proto.Actor applies the decorators.
+	// The actor's own OnInit hooks may trigger that step, so put ours first.
 	*onInit = append([]func(actor.Context){ap.preparePersistent}, *onInit...)
 	*middleware = slices.Clip(*middleware) // or Configure would append to the original's array
 	return props.Configure(actor.WithSpawnMiddleware(ap.addHooksToChildren)), nil
@@ -162,9 +162,9 @@ func (ap *actorProcess) awaitJournals(life context.Context) error {
 // a supervisor gives a worker to stop.
 const maxRevocationDelay = 5 * time.Second
 
-// revocationDelay returns how long a new process waits for its predecessor's persistent actors to
-// finish stopping. They can't finish until their children have stopped, which may never happen.
-// After the delay, the new process takes the journals away from them.
+// revocationDelay returns how long a restarted process waits for its predecessor's actors to stop
+// before it calls [actorProcess.revoke]. A limit is needed because an actor can't stop while one of
+// its children hangs.
 //
 // The wait happens during Init, so it is at most half of the init timeout.
 func (ap *actorProcess) revocationDelay() time.Duration {
@@ -174,9 +174,9 @@ func (ap *actorProcess) revocationDelay() time.Duration {
 	return min(maxRevocationDelay, ap.initTimeout/2)
 }
 
-// revoke takes the journals away from an earlier process's actors that have not stopped in time, by
-// ending their claims. An actor that is in the middle of a callback keeps its claim until the
-// callback returns.
+// revoke ends each given [journalClaim], so that a restarted process needn't wait any longer for
+// old actors that have failed to stop. An actor that is in the middle of a callback keeps its claim
+// until the callback returns.
 func (ap *actorProcess) revoke(claims []*journalClaim) {
 	for _, claim := range claims {
 		claim.mu.Lock()
@@ -231,8 +231,8 @@ func (c *journalClaim) endCallback(isLast bool) bool {
 	return c.ended
 }
 
-// markStopping records that the actor which holds the claim has handled its Stopping message. Only
-// that actor calls it, but may do so twice, because Proto.Actor can restart an actor that is
+// markStopping records that the actor holding c has handled its Stopping message. Calls never
+// overlap, but there can be a second one, because Proto.Actor can restart an actor that is
 // stopping.
 func (c *journalClaim) markStopping() {
 	select {
@@ -242,12 +242,11 @@ func (c *journalClaim) markStopping() {
 	}
 }
 
-// take grants an actor a claim, the permission to write to its journal. The claim is already marked
-// as in use by a callback.
+// take grants an actor permission to write to its journal. The caller is about to run one of the
+// actor's callbacks, so the claim starts with inUse set.
 //
-// take returns nil if the actor's process has exited. A successor with the same name can only start
-// after that exit, so no claim can appear after the successor has listed them with
-// [journalClaims.claimsOn].
+// take returns nil if the actor's process has exited. A restarted process may already be replaying
+// the journal, and wouldn't notice a new claim.
 func (j *journalClaims) take(w *journalWriter) *journalClaim {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -292,9 +291,8 @@ type supervisingContext interface {
 type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
-	// key identifies the actor's journal, and stays the same across restarts. It is the actor's ID
-	// with the generated prefix replaced by the name of the process, such as "name" or
-	// "name/child". The actor would have this ID if it had been spawned without a supervisor.
+	// key identifies the actor's journal, and stays the same across restarts. For a process named
+	// "orders", the actor's key is "orders", and a child's key is "orders/child".
 	key string
 	// process is the actor's entry in Proto.Actor's registry. After a restart, the new process uses
 	// it to stop this actor.
@@ -310,9 +308,8 @@ type journalWriter struct {
 	// doesn't clear this field; the actor finds out when it begins its next callback.
 	claim *journalClaim
 	// finished means that the actor has received Stopped, or has crashed while handling Stopping.
-	// Any callback may now be its last, so a claim on the journal that it kept between callbacks
-	// might never be released. A finished actor therefore takes a new claim for each callback, and
-	// releases it when the callback returns.
+	// Any callback may now be its last. To avoid leaking a [journalClaim], a finished actor takes a
+	// new claim for each callback, and releases it when the callback returns.
 	finished bool
 }
 
@@ -395,8 +392,8 @@ func (w *journalWriter) Self() *actor.PID {
 // directly or through the Self methods of decorators. It inspects the stack, because there is no
 // other way to tell.
 //
-// Only the plugin may get the journal's key from Self. Other middleware needs the real PID:
-// tracing, for example, uses it to look up spans.
+// [journalWriter.Self] gives the plugin a fake PID, whose ID is the journal's key. All other
+// callers, such as tracing middleware, need the real PID.
 func isCalledByPlugin() bool {
 	var callers [32]uintptr
 	frames := runtime.CallersFrames(callers[:runtime.Callers(2, callers[:])])
@@ -407,10 +404,9 @@ func isCalledByPlugin() bool {
 	return strings.HasPrefix(frame.Function, protoModule+"/persistence.")
 }
 
-// reenteringWriter is a [journalWriter] that also intercepts ReenterAfter, so that continuations
-// only run while the actor holds a claim on its journal. The middleware ensures that for messages,
-// but continuations bypass the middleware. A continuation that is queued while its actor is
-// stopping even runs after Stopped.
+// reenteringWriter is a [journalWriter] that also intercepts ReenterAfter, so that a continuation
+// only runs while the actor holds a [journalClaim]. Continuations need a check of their own,
+// because they bypass middleware and can even run after Stopped.
 //
 // Future is a type parameter because it is a pointer in some versions of Proto.Actor, and an
 // interface in others.

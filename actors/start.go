@@ -178,8 +178,8 @@ func (p *PID) tieToStarter(m *monitor) error {
 	if !starter.Alive() {
 		return starter.reason
 	}
-	// The calls below normally need both processes locked. Here p needs no lock, because no other
-	// goroutine can reach it yet. Locking it while we hold the starter's lock could deadlock.
+	// Linking or monitoring normally needs the locks of both p and the process that starts it. But
+	// no other goroutine can reach p yet, and taking p.mu while we hold starter.mu could deadlock.
 	if m != nil {
 		m.set(p)
 	} else {

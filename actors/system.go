@@ -14,10 +14,11 @@ import (
 )
 
 // Each process borrows one thing from Proto.Actor: a mailbox, which runs the process's callbacks
-// one at a time and only uses a goroutine while there is work. A process is not itself an actor,
-// because Erlang's rules can't be expressed with Proto.Actor's contexts, parents, children,
-// watchers, lifecycle messages and restarts. The files proto*.go make a process look like an actor
-// to other actors.
+// one at a time and only uses a goroutine while there is work.
+//
+// Processes have Erlang's links, monitors and exit signals, which don't fit the lifecycle of
+// Proto.Actor's actors. So a process is not implemented as an actor. The files proto*.go make it
+// look like one to real actors.
 
 // Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it
 // with locks held. Throughput is the number of messages after which a mailbox yields.
@@ -369,35 +370,35 @@ func (RealClock) Now() time.Time { return time.Now() }
 // AfterFunc is time.AfterFunc.
 func (RealClock) AfterFunc(d time.Duration, f func()) Stopper { return time.AfterFunc(d, f) }
 
-// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as a
-// simulation does. After a goroutine has waited in this package, for an answer or for a process to
-// start, it calls Resume and continues only when Resume returns. Resume's argument identifies the
-// waiting process, or the waiting function that [Context.Go] started. It is the same in every run
-// with the same schedule; 0 means a plain goroutine. A Resumer also schedules the functions passed
-// to Go.
+// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as
+// actortest.Simulation does. A Resumer also schedules the functions passed to [Context.Go].
 //
-// A callback that waits on anything else calls [Context.Resumed]. actortest.Simulation
-// is a Resumer.
+// This package calls Resume whenever a goroutine has finished waiting for an answer or for a
+// process to start. Resume blocks until that goroutine may continue. After any other kind of wait,
+// a callback must call [Context.Resumed].
+//
+// The argument of Resume identifies the waiting process, or the waiting function that Go started,
+// and is 0 for any other goroutine. Runs with the same schedule use the same IDs.
 type Resumer interface {
 	Dispatcher
 	Resume(who uint64)
 }
 
-// Resumed must be called by a callback that has waited on something outside this package, such as a
-// channel, before it continues. It matters only under a [Resumer]; otherwise it does nothing.
+// Resumed blocks until the [Resumer] lets the calling callback continue, so that a simulation runs
+// only one goroutine at a time. Call it right after waiting on something outside this package, such
+// as a channel. Without a Resumer, it does nothing.
 func (c *Context) Resumed() { c.self.sys.endWait(c.self.id) }
 
-// endWait must be called by a goroutine that has been blocked waiting for a process, for example
-// for a reply. In a simulation (see [Resumer]), it blocks until it is that goroutine's turn to run.
-// Otherwise it does nothing.
+// endWait blocks the calling goroutine until the [Resumer], if there is one, lets it continue. Call
+// it after every wait, such as the wait for a reply.
 func (s *System) endWait(who uint64) {
 	if s != nil && s.resumer != nil {
 		s.resumer.Resume(who)
 	}
 }
 
-// helperID is the context that a function started by [Context.Go] gets in a simulation. It carries
-// an ID, by which the [Resumer] recognizes the function's goroutine after a wait.
+// helperID wraps the context of a function that [Context.Go] starts in a simulation. It adds an ID,
+// which identifies the function in calls to [Resumer.Resume].
 type helperID struct {
 	context.Context
 	id uint64

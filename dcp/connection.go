@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// producerExitLimit is how long the consumer connection stays alive after the producer's socket has
-// failed. It lets the producer connection exit first, because that process knows the real cause,
-// and expects the supervisor to stop it next. If the limit passes, it exits by itself.
+// producerExitLimit is the longest that [consumerConn] stays alive after the producer's socket has
+// failed. The delay lets the process of the producer connection, which knows the real cause, exit
+// first.
 const producerExitLimit = time.Second
 
 // consumerConn is the process for the consumer's end of a replication. It runs the relay and the
@@ -35,8 +35,8 @@ type consumerConn struct {
 	ticking  bool
 	// expectsNoops means that the consumer has asked the producer for NOOPs.
 	expectsNoops bool
-	// lost means that the producer's socket has failed. This process has told the producer
-	// connection, which will exit, and is now only waiting for the supervisor to stop it too.
+	// lost means that the producer's socket has failed. The consumerConn has reported the failure
+	// to the process that owns that socket, and is waiting for the supervisor to stop them both.
 	lost bool
 	// crash is why the process is about to exit.
 	crash  *CrashError
@@ -219,13 +219,11 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report tells the replicator if the connection has crashed. The process then stays alive until the
-// replicator has published the crash, so that a rebalance can fail without waiting for the
-// connection to be torn down. If the replicator has died, the supervisor stops this process
-// instead.
+// report tells the replicator if the connection has crashed. The consumerConn puts off its exit
+// until the replicator has published the crash, so that tearing down the connection doesn't delay
+// the news. If the replicator has died, the supervisor stops the consumerConn instead.
 //
-// While it waits, the process doesn't reply to the relay, so no frame that needs its decision is
-// forwarded.
+// Meanwhile, frames that need a decision from the consumerConn are not forwarded.
 func (cc *consumerConn) report(c *actors.Context) {
 	if cc.exiting() {
 		c.Send(cc.env.replicator.Load(), consumerCrashed{c.Self(), cc.crash})
@@ -343,9 +341,10 @@ func (cc *consumerConn) progress(vb uint16) uint64         { return cc.relay.See
 func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unwritten(side) > 0 }
 
 // handleRelayStopped handles the end of the relay, usually because one of its sockets failed.
-// Normally this process then crashes. If the producer's socket failed, it tells the producer
-// connection and lets that process exit first. Only the producer connection knows the real cause,
-// since the socket may have closed merely because that process died.
+// Normally the consumerConn crashes at once.
+//
+// If the producer's socket failed, the process that owns that socket gets to exit first. The socket
+// may have closed merely because its owner died, so only the owner knows the real cause.
 func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err

@@ -104,8 +104,8 @@ type vbucket struct {
 }
 
 // maxPreviousOpaques is how many opaques of closed streams each vbucket remembers, in order to
-// recognize their late STREAM_ENDs. The engine sends a stream's STREAM_END before it can accept
-// this many further requests for the vbucket, so older opaques aren't needed.
+// recognize their late STREAM_ENDs. We assume that a STREAM_END never lags further behind than this
+// many streams.
 const maxPreviousOpaques = 16
 
 // machineCounts counts unexpected but harmless events.
@@ -406,12 +406,9 @@ func (m *consumerMachine) handleControl(f mcbp.Frame) relay.Verdict {
 	return relay.Drop
 }
 
-// streamEnd decides what a STREAM_END means.
-//
-// It ends the vbucket's current stream, or the one being added, only if it has that stream's
-// opaque. If it has the opaque of an earlier stream, it is stale: engines send the end of a closed
-// stream after they have answered the close, possibly when a takeover is adding the vbucket again.
-// An unknown opaque for a vbucket that is being added means that the engines are out of step.
+// streamEnd handles a STREAM_END. It uses the opaque to tell which of the vbucket's streams has
+// ended, because the STREAM_END of a closed stream can arrive after a new stream has been
+// requested.
 func (m *consumerMachine) streamEnd(f mcbp.Frame, now time.Time) {
 	v, of := m.vbs[f.VBucket()], endUnknown
 	if v != nil {
@@ -461,12 +458,13 @@ func (v *vbucket) isBeingAdded() bool {
 	return (v.state == streamAdding || v.state == streamTakeover) && v.op != nil && !v.op.addAnswered && !v.op.active
 }
 
-// ownEnd handles the end of the vbucket's current stream. If the stream's ADD_STREAM is still
-// unanswered, the consumer may or may not consider the stream open, so the only way to recover is
-// to reconnect.
+// ownEnd handles the producer's STREAM_END for the vbucket's current stream, as opposed to an
+// earlier stream.
 func (m *consumerMachine) ownEnd(v *vbucket, opaque mcbp.Opaque, reason mcbp.EndReason, now time.Time) {
 	switch v.state {
 	case streamAdding:
+		// The ADD_STREAM is still unanswered, so the consumer may or may not consider the stream
+		// open. The only way to recover is to reconnect.
 		m.crash(&UnexpectedStreamEnd{VB: v.vb, AddOpaque: v.op.addOpaque, StreamOpaque: opaque, Reason: reason})
 	case streamLive:
 		v.failDependents(nil, reason)
@@ -501,12 +499,11 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	}
 }
 
-// findOperation returns the operation that an engine's reply belongs to. If no request with that
-// opaque is outstanding, it returns nil, and there are two cases:
+// findOperation returns the operation that an engine's reply belongs to, or nil if the request is
+// not outstanding.
 //
-//   - The opaque belongs to a request that is already over. The reply is counted as late.
-//   - We never sent such a request. The engines are then out of step, and the connection crashes.
-//     During a planned stop that no longer matters, so the reply is only counted as late.
+// A reply to a request that we never sent is a protocol error, so findOperation crashes the
+// connection, unless the connection is shutting down anyway.
 func (m *consumerMachine) findOperation(from relay.Side, f mcbp.Frame) *streamOp {
 	request, fate := m.opaques.lookup(f.Opaque())
 	if fate == opaqueOutstanding && (request.opcode != f.Opcode() || request.role != roleOf(from)) {
@@ -721,9 +718,9 @@ func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 }
 
 // advanceTakeover completes a takeover once the consumer has both answered the ADD_STREAM and
-// confirmed that its copy is active. These can happen in either order. A takeover that has failed
-// also keeps its vbucket busy until the ADD_STREAM is answered, because an ADD_STREAM can't be
-// cancelled.
+// confirmed that its copy is active. These can happen in either order.
+//
+// Even a failed takeover must wait for the answer, because an ADD_STREAM can't be cancelled.
 func (m *consumerMachine) advanceTakeover(op *streamOp, now time.Time) {
 	if op.addAnswered && (op.settled || op.active) {
 		m.setState(op.vb, streamNone)
@@ -803,9 +800,9 @@ func (v *vbucket) addDependent(op *streamOp) {
 	}
 }
 
-// failDependents is called when the vbucket's stream has ended. Unanswered calls that opened the
-// stream, or found it open, now fail for this vbucket. The call that closed the stream, if any, is
-// exempt.
+// failDependents is called when the vbucket's stream has ended. A call can open many streams, and
+// may still be waiting for the others. Each such call now fails for this vbucket, unless the call
+// itself closed the stream.
 func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 	for _, call := range v.dependentCalls {
 		if call != closer {
@@ -814,12 +811,9 @@ func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 	}
 }
 
-// shut begins a planned stop of the connection. It fails all unanswered calls, and closes the live
-// streams at the consumer only. The producer may be the reason for the stop, so the machine waits
-// for no reply from it, not even to earlier CLOSE_STREAMs.
-//
-// A stream can't be closed while it is being added or taken over. If there is such a stream, the
-// stop completes at once, and all streams end when the sockets close.
+// shut begins a planned shutdown of the connection. It fails all unanswered calls, and closes the
+// live streams at the consumer only. It waits for no reply from the producer, because a faulty
+// producer may be the reason for the shutdown.
 func (m *consumerMachine) shut(id callID, now time.Time) {
 	switch m.phase {
 	case phaseShut:
@@ -831,6 +825,8 @@ func (m *consumerMachine) shut(id callID, now time.Time) {
 	case phaseConnecting, phaseOpen, phaseCrashed:
 	}
 	m.shutBy = append(m.shutBy, id)
+	// A stream can't be closed while it is being added or taken over. Only closing the sockets ends
+	// such a stream, and that ends all the others too, so don't close them one by one.
 	abandon := m.phase == phaseConnecting || len(m.pendingAdds()) > 0
 	for _, v := range m.sortedVBuckets() {
 		abandon = abandon || v.state == streamTakeover

@@ -13,9 +13,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// engines makes the manager's direct requests to KV engines, outside any replication. It closes DCP
-// connections on the manager's own node, the consumer, and queries other nodes. Its methods block
-// on the network, so the manager's process must not call them from a callback.
+// engines makes the manager's direct requests to KV engines, outside any replication. Its methods
+// block on the network, so the manager's process must not call them from a callback.
 type engines struct {
 	opts Options
 	log  *slog.Logger
@@ -109,10 +108,9 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// expel closes connections by opening new ones with the same names, and then polls the engine
-	// until it lists no takeover under those names. If some remain after expelPolls polls, it
-	// closes them again. It doesn't do so at once, because the engine briefly lists the new
-	// connections too, and they look like the old ones. expelPause is the time between polls.
+	// expelPolls is how many times [engines.expel] polls the engine before it closes the remaining
+	// connections again. Retrying sooner would be wrong, because the engine briefly lists expel's
+	// own connections, which look like the old ones. expelPause is the time between polls.
 	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )
@@ -174,13 +172,14 @@ func (e engines) expel(ctx context.Context, consumers []string) error {
 }
 
 // replace makes the engine close the DCP connection with the given name, by briefly opening another
-// one with that name. It opens a producer connection. With a consumer connection, the engine would
-// end the old streams while holding the lock on its list of connections.
+// one with that name.
 func (e engines) replace(ctx context.Context, name string) error {
 	endpoint, err := endpointOf(e.opts.Endpoints, e.opts.Consumer, e.opts.Limits)
 	if err != nil {
 		return err
 	}
+	// Open it as a producer. For a consumer, the engine would keep its list of connections locked
+	// while it ends the old streams, and so hold up other connections.
 	conn, err := kv.OpenDCP(ctx, endpoint, kv.DCPOpen{Bucket: e.opts.Bucket, Name: name, Role: kv.Producer})
 	if err != nil {
 		return err

@@ -290,9 +290,12 @@ type StreamStatusError struct {
 	// Privilege names the privilege that the manager's user lacks on that node. It is set only if
 	// the status is mcbp.StatusNoAccess and the privilege is known.
 	Privilege string
-	// Gone means that the stream has ended even though this node refused the CLOSE_STREAM. Either
-	// the node at the other end accepted its own CLOSE_STREAM, or the producer ended the stream.
-	// The close still counts as failed, so [Manager.Apply] keeps the vbucket's desired producer.
+	// Gone means that the stream has ended even though this node refused the CLOSE_STREAM. The
+	// manager sends CLOSE_STREAM to both ends, and the other end may have accepted it. Or the
+	// producer may have ended the stream.
+	//
+	// [Manager.Apply] still reports the refusal as a failure, and keeps the vbucket's desired
+	// producer.
 	Gone bool
 }
 
@@ -357,10 +360,9 @@ func (e *ApplyError) Unwrap() []error {
 }
 
 // StaleEpoch means that a request was refused because its epoch, Got, is not the current one.
-// Current is the highest epoch passed to [Manager.Prepare] so far, or 0 if there is none.
 //
-// A request with the right epoch is also refused until Prepare has succeeded for that epoch.
-// Current is 0 in that case too.
+// Current is normally the highest epoch passed to [Manager.Prepare]. It is 0 if Prepare has never
+// been called, or if Got is the highest epoch but Prepare has yet to succeed for it.
 type StaleEpoch struct{ Got, Current uint64 }
 
 func (e *StaleEpoch) Error() string {

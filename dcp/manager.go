@@ -156,17 +156,17 @@ func (m *Manager) ask(ctx context.Context, msg any) (any, error) {
 	return pid.Call(ctx, msg)
 }
 
-// Prepare begins a new epoch, and returns once no earlier request can take effect any more. Pending
-// calls of lower epochs fail with [ErrSuperseded] at once. Prepare then deals with what they have
-// already sent to the engines:
+// Prepare begins a new epoch, and returns once nothing from an earlier epoch can take effect any
+// more. Pending calls of lower epochs fail at once with [ErrSuperseded]. An epoch lower than the
+// highest one so far is refused with [StaleEpoch].
 //
-//   - It waits for unfinished requests. After Limits.Grace, it resets their connections.
-//   - A failed takeover may still be running, so Prepare ends it as [Manager.Fence] does. If it
-//     can't, it fails with [UnfencedError]. You must then not set any vbucket state on this node
-//     until a later Prepare succeeds.
-//   - The first Prepare closes the connections left by an earlier manager, and fails if it can't.
+// Earlier work may still be running in the engines, so Prepare cleans up:
 //
-// An epoch lower than the highest one requested so far is refused with [StaleEpoch].
+//   - It waits for unfinished stream operations. After Limits.Grace, it resets their connections.
+//   - It ends failed takeovers, as [Manager.Fence] does, or else returns [UnfencedError]. After
+//     that error, don't set any vbucket state on the consumer node until a later Prepare succeeds.
+//   - The first Prepare closes any connections that a previous Manager left open, and fails if it
+//     can't.
 func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) {
 		p.checkAddresses()
@@ -230,11 +230,12 @@ func (m *Manager) ResumeLater(ctx context.Context, epoch uint64, wanted map[uint
 	return m.want(ctx, epoch, wanted, false)
 }
 
-// Retain keeps the streams in the given map from vbucket to producer. It closes all other streams,
-// and the manager doesn't reopen them. Retain never opens a stream; use [Manager.Want] for that.
+// Retain closes all streams except the wanted ones, and the manager doesn't reopen them. The map
+// gives the wanted producer of each vbucket. Retain never opens a stream; use [Manager.Want] for
+// that.
 //
-// If a vbucket has an operation in progress, its stream is closed even if the map lists it.
-// Otherwise that operation could open a stream unexpectedly.
+// If a vbucket has an operation in progress, its stream is closed even if the map lists it, because
+// that operation may be opening a different stream.
 func (m *Manager) Retain(ctx context.Context, epoch uint64, owner string, wanted map[uint16]string) error {
 	wanted = maps.Clone(wanted)
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.retain(id, epoch, owner, wanted, now) })
@@ -302,13 +303,13 @@ func (m *Manager) Shut(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.shut(id, now) })
 }
 
-// Suspend tells the manager that nobody is waiting for its replies any more, for example because
-// its requests came over a network connection that has broken.
+// Suspend tells the manager that its callers have gone away, for example because their network
+// connection has broken. It never blocks.
 //
-// Requests that have not reached an engine yet fail with [ErrSuspended], because they might be
-// outdated by the time they arrive. New requests fail too, until [Manager.Continue] or the next
-// [Manager.Prepare]. The manager still finishes what the engines are working on, and still reopens
-// lost streams. Suspend never blocks.
+// Requests that have not reached an engine yet fail with [ErrSuspended], so that they can't take
+// effect long after their callers have given up. New requests fail too, until [Manager.Continue] or
+// the next [Manager.Prepare]. The manager still finishes what the engines are working on, and still
+// reopens lost streams.
 func (m *Manager) Suspend() { m.tell((*managerMachine).suspend) }
 
 // Continue undoes [Manager.Suspend]. It never blocks.

@@ -42,9 +42,9 @@ type managerMachine struct {
 	// separately.
 	calls    map[callID]struct{}
 	prepares []*prepare
-	// unfenced and staleConnections track what could still change a vbucket's state behind our
-	// back, and must be ended before Prepare succeeds: takeovers that failed but may still be
-	// running, and connections that an earlier manager left open.
+	// unfenced holds the takeovers that failed but may still be running. staleConnections tracks
+	// the connections that an earlier manager left open. Either could change a vbucket's state, so
+	// [Manager.Prepare] waits until both are gone.
 	unfenced         map[replicationKey]*unfencedTakeovers
 	staleConnections staleConnections
 	// batches gathers the stream operations that result from the current event, so that each
@@ -174,9 +174,11 @@ func (m *managerMachine) change(id callID, owner string, changes map[uint16]stri
 	}
 }
 
-// settle records one vbucket's result in the request that w belongs to, and replies to that request
-// if it was the last result missing. It doesn't stop w: an operation that an engine has received
-// keeps running.
+// settle records the result of one vbucket's [work] in the request that asked for it, and replies
+// once the request has all its results.
+//
+// Cancelled work is settled early, with an error. An operation that an engine has already received
+// keeps running regardless.
 func (m *managerMachine) settle(w *work, err error) {
 	call := w.call
 	if call == nil {
@@ -215,11 +217,10 @@ func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted ma
 }
 
 // want handles [Manager.Want] and [Manager.ResumeLater]. It records each vbucket's producer and
-// replies at once. It marks the streams as lost, so that reconcile opens them as it would after a
-// crash.
+// replies at once. [managerMachine.reconcile] then opens the streams, as it would after a crash.
 //
-// If rollBack is true, the copies may roll back, but only until the connection to the producer is
-// lost.
+// If rollBack is true, the copies may roll back. That permission ends if the connection breaks,
+// because the producer may have restarted with less data.
 func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string, rollBack bool, now time.Time) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -287,20 +288,21 @@ type replica struct {
 	// restored. The vbucket is quarantined until notBefore.
 	failures  int
 	notBefore time.Time
-	// unavailable means that the last attempt to reopen the stream failed with NOT_MY_VBUCKET: a
-	// copy is dead or missing, and the stream did no harm to the connection.
+	// unavailable means that the last attempt to reopen the stream failed with NOT_MY_VBUCKET,
+	// because a copy is dead or missing. Such a failure doesn't crash the connection, so an early
+	// retry is safe for the other streams.
 	unavailable bool
-	// The engine may refuse to add the stream because it already has one, although none of our
-	// replications carries it. The field exists records when that first happened. The field blocked
-	// suspends the retries while we look for the connection that has the stream.
+	// These fields are used when the engine refuses an ADD_STREAM because it already has a stream
+	// that we don't know of:
+	//   - exists: the time of the first such refusal.
+	//   - blocked: retries are suspended while we look for the connection with that stream.
 	exists  time.Time
 	blocked bool
-	// The manager doesn't let a copy roll back when it reopens a stream on its own. The field held
-	// records such a refused rollback, and keeps the stream closed until a caller asks for it.
-	//
-	// The field compared allows the rollback. Want sets it, because its caller has compared the
-	// copy with the producer's. It is cleared when the connection to the producer is lost.
-	held     *RollbackRefused
+	// held is set if the manager has refused a rollback while reopening the stream. The stream
+	// stays closed until a caller requests it again.
+	held *RollbackRefused
+	// compared is true if the copy may roll back, because a caller of [Manager.Want] has compared
+	// it with the producer's. It is cleared when the connection to the producer is lost.
 	compared bool
 }
 
@@ -310,15 +312,16 @@ type work struct {
 	replica  *replica
 	producer string
 	previous string
-	// call is the request that awaits the result. It is nil once the result has been reported, and
-	// if the manager is reopening a lost stream on its own (own is then true).
+	// call is the request that is waiting for this change to finish, or nil if the outcome has
+	// already been reported.
 	call *applyCall
-	own  bool
+	// own means that the manager is reopening a lost stream by itself, so there is no request.
+	own bool
 	// add is the kind of operation that opens the stream: opAdd, opResume, opRollBack or
 	// opResumeTakeover.
 	add opKind
-	// probe marks the retry of a stream that has failed before. The stream is opened on its own, so
-	// that a new crash can be traced to it.
+	// probe marks the retry of a stream that has failed before. The stream is opened separately
+	// from all others, so that it alone is to blame if the connection crashes.
 	probe   bool
 	closing bool
 	// collateral means that the change failed only because its connection did, along with all other
@@ -472,8 +475,8 @@ func (m *managerMachine) flush() {
 // handleReplicatorAnswer handles a replication's reply to a batch of stream operations. err is set
 // if the whole batch failed, and errs has the failures of individual vbuckets.
 //
-// Each reconnect gives the connections the next higher number, their incarnation. The argument of
-// that name identifies the connections that received the batch, and is 0 if none did.
+// A replication numbers its connections from 1. The incarnation parameter is the number of the
+// connection that received the batch, or 0 if none did.
 func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error, err error, incarnation uint64, now time.Time) {
 	b, ok := m.sent[id]
 	if !ok {
@@ -536,9 +539,8 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 		r.held = nil
 		delete(m.lost, r.vb)
 	case !w.closing && refused == nil:
-		// Opening the stream failed. If we thought that it was already open, it has died with its
-		// connection or ended unnoticed, so mark it as lost. A failed takeover has no producer to
-		// replicate from, so its stream won't be reopened.
+		// The attempt to open the stream failed. Any stream that we still have on record for the
+		// vbucket must be dead, so mark it as lost.
 		if r.has {
 			m.lost[r.vb] = r
 		}
@@ -599,16 +601,16 @@ const shutPause = time.Second
 
 // The manager reopens streams on its own, under three restrictions.
 //
-// First, the stream must have been lost, not closed on request. An engine accepts a stream for any
-// replica, so it wouldn't stop us from reopening a stream that a move has closed on purpose.
+// First, the stream must have been lost, not closed on request. The manager has to enforce this
+// itself, because an engine accepts a stream for any replica.
 //
 // Second, the local copy must not roll back. The producer may have less data than the copy, because
 // it was killed and lost its last writes, or was given older files. A rollback would delete those
 // writes from the copy too, before anyone could compare the two.
 //
-// Third, a producer that has restarted must have enabled client traffic again. Until then its
-// actives may be outdated, and they would commit old durable writes as soon as a replica
-// acknowledged them. Such a commit would look like a new write that the other copies lack.
+// Third, a producer that has restarted must have enabled client traffic again, which shows that its
+// actives are not outdated. With a replica attached, an outdated active would commit old durable
+// writes, and so diverge from the other copies.
 
 // forgetStreams forgets the streams of a replication that lost its connections.
 func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
@@ -625,8 +627,9 @@ func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
 	}
 }
 
-// handleLostStream records that a vbucket's stream has broken. If an operation such as a move owns
-// the vbucket, it publishes StreamLost, and that operation decides whether to reopen the stream.
+// handleLostStream records that a vbucket's stream has broken. The manager normally reopens the
+// stream later. If the vbucket has an owner (see [Manager.Apply]), the manager publishes
+// [StreamLost] and leaves the decision to the owner.
 func (m *managerMachine) handleLostStream(r *replica, now time.Time) {
 	if now.Sub(r.since) >= settledAfter {
 		r.failures, r.notBefore = 0, time.Time{}
@@ -783,9 +786,8 @@ func (m *managerMachine) restore(r *replica, now time.Time) {
 	}
 }
 
-// handleProducerAnswer records whether a producer has enabled client traffic, which it must have
-// before lost streams are reopened. It ignores all replies but the one to the latest query since
-// the replication connected.
+// handleProducerAnswer records whether a producer has enabled client traffic. Lost streams are only
+// reopened once traffic is enabled. Replies to outdated queries are ignored.
 func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, admits bool, now time.Time) {
 	if s, ok := m.replications[key]; ok && s.asked == id {
 		s.admits, s.askAt = admits, now.Add(shutPause)
@@ -793,9 +795,9 @@ func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, adm
 	}
 }
 
-// probeNext is called after the retry of a stream that had failed before, and retries the next such
-// stream in s.waiting. It is a shortcut for reconcile, whose scan of all lost streams would be too
-// slow to repeat after each of many retries. The next tick does that scan.
+// probeNext retries the next stream in s.waiting, where failed streams queue to be retried one at a
+// time. Calling [managerMachine.reconcile] after each retry would also work, but would be too slow,
+// because it scans all lost streams.
 func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -922,9 +924,8 @@ func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	}
 }
 
-// finishPrepares lets the pending Prepare calls succeed if nothing from an older epoch can still
-// take effect: all stream operations have finished, and failed takeovers and an earlier manager's
-// connections have been ended.
+// finishPrepares lets the pending calls of [Manager.Prepare] succeed if nothing from an earlier
+// epoch can still take effect.
 func (m *managerMachine) finishPrepares() {
 	if len(m.prepares) == 0 || len(m.sent) > 0 || len(m.batches) > 0 || len(m.unfenced) > 0 || m.staleConnections != staleGone {
 		return
@@ -992,9 +993,9 @@ func refusedBeforehand(err error) bool {
 	return errors.As(err, &rollback) || errors.Is(err, ErrStreamOpen)
 }
 
-// lastIncarnation returns the number of the replication's latest known connection, for a call that
-// may or may not have reached it. The result is at least 1, because 0 would mean that no connection
-// got the call.
+// lastIncarnation returns the number of the replication's latest known connection. If a takeover's
+// outcome is unknown, that is the connection on which it may still be running. The result is at
+// least 1, because 0 would mean that the takeover was never sent.
 func (m *managerMachine) lastIncarnation(key replicationKey) uint64 {
 	if s, ok := m.replications[key]; ok {
 		return max(s.incarnation, 1)
@@ -1002,9 +1003,9 @@ func (m *managerMachine) lastIncarnation(key replicationKey) uint64 {
 	return 1
 }
 
-// fenceAll starts the cleanup that a pending Prepare needs. It closes the connections left by an
-// earlier manager, and reopens each connection on which a takeover has failed, which ends that
-// takeover for certain.
+// fenceAll starts the cleanup that a pending [Manager.Prepare] needs. It closes the connections
+// left by an earlier manager. It also reopens each connection on which a failed takeover may still
+// be running, because the engine then ends all streams of the old connection.
 func (m *managerMachine) fenceAll() {
 	if len(m.prepares) == 0 {
 		return
@@ -1025,10 +1026,9 @@ func (m *managerMachine) fenceAll() {
 	}
 }
 
-// handleTakeoverFenced handles the result of reopening a consumer connection to end failed
-// takeovers. Success covers the takeovers that failed on connections up to the given number
-// (incarnation). If another has failed on a newer connection since, the connection must be reopened
-// once more.
+// handleTakeoverFenced handles the result of a [fenceTakeover], which ends the takeovers on all
+// connections numbered up to the given one. If a takeover has since failed on a newer connection,
+// another fenceTakeover is needed.
 func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {
@@ -1053,8 +1053,8 @@ func (m *managerMachine) handleOpened(key replicationKey, incarnation uint64) {
 }
 
 // forgetIncarnations is called when a replication's processes have exited. Their successors will
-// number their connections from 1 again, so the number recorded for failed takeovers is reset: any
-// new connection ends those takeovers.
+// number their connections from 1 again, so it resets the connection number in the replication's
+// [unfencedTakeovers].
 func (m *managerMachine) forgetIncarnations(key replicationKey) {
 	if u, ok := m.unfenced[key]; ok {
 		u.after = 0
@@ -1115,8 +1115,7 @@ type (
 		reason error
 	}
 	// reconnect closes a replication's connections and opens new ones. It is used when their
-	// settings are outdated, and when their unfinished operations have held up a Prepare for too
-	// long.
+	// settings are outdated, and when [Manager.Prepare] has waited too long for their operations.
 	reconnect struct{ key replicationKey }
 	// disconnect closes a replication's connections, if they are up, and fails its calls.
 	disconnect struct {
@@ -1129,12 +1128,12 @@ type (
 		key  replicationKey
 		role string
 	}
-	// fenceTakeover and fenceReplication reopen a replication's consumer connection, so that the
-	// engine ends all its streams. fenceTakeover cleans up after a failed takeover, and its result
-	// goes to handleTakeoverFenced. fenceReplication serves a call of [Manager.Fence].
+	// fenceTakeover and fenceReplication make the engine end all streams of a replication's
+	// consumer connection, by opening a new connection with the same name. fenceTakeover cleans up
+	// after a failed takeover, and fenceReplication serves a call of [Manager.Fence].
 	//
-	// byName is set if the replication isn't running. The manager then briefly opens a connection
-	// of its own with the replication's name, which has the same effect.
+	// If the replication isn't running, the engine may still have its old connection. In that case
+	// byName is set, and the manager briefly opens the new connection itself.
 	fenceTakeover struct {
 		key    replicationKey
 		after  uint64

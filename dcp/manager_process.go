@@ -170,8 +170,6 @@ func (p *managerProcess) checkAddresses() (changed bool) {
 
 // replicationEvent passes an event from a replication, such as a crash, to the state machine. It
 // ignores the event if the processes that sent it have since been stopped or replaced.
-//
-// When a crash fails some calls, their replies arrive before the crash event.
 func (p *managerProcess) replicationEvent(m replicationEvent, now time.Time) {
 	key := keyOf(m.env.replication)
 	if r, ok := p.running[key]; !ok || r.env != m.env {
@@ -232,8 +230,9 @@ type sentCall struct {
 	key replicationKey
 }
 
-// sentFence is attached to a request that asks a replicator to reopen its consumer connection. It
-// comes back with the reply, and holds the callback for the result.
+// sentFence tags a request to reopen a replication's consumer connection, as in [Manager.Fence].
+// The tag comes back with the replicator's reply, and done is then called with the request's
+// result.
 type sentFence struct {
 	key  replicationKey
 	done func(error)

@@ -53,8 +53,9 @@ type replicationState struct {
 	// idleSince is when a tick first found that no vbucket needs the replication. It is zero while
 	// the replication is needed.
 	idleSince time.Time
-	// refusing means that we have refused a rollback on the current connections. [Manager.RollBack]
-	// can only allow it on these same connections, so they are not closed early when idle.
+	// refusing means that we have refused a rollback on the current connections. They are not
+	// closed early when idle, because a caller may yet approve the rollback with
+	// [Manager.RollBack], which fails after a reconnect.
 	refusing bool
 	// held and heldFences queue the stream operations and the Fence calls that arrive while the
 	// replication isn't running. backlog is the number of stream operations without a result,
@@ -65,18 +66,18 @@ type replicationState struct {
 	// waiting lists the vbuckets whose streams have failed before and are due for a retry. They are
 	// retried one at a time, whenever the replication has nothing else in progress.
 	waiting []*replica
-	// These fields detect another process that uses our connection name, which makes the engine
-	// close our connections.
+	// These five fields detect another process that uses our connection name, which makes the
+	// engine close our connections.
 	//
-	//   - disconnects counts the connections in a row that a node closed right after their OPEN.
-	//   - suspected is set once that has happened too often. The replication is then stopped.
-	//   - findingRival is set while we ask the node whether the name is still in use.
-	//   - refused is the error for all calls during the backoff that follows if it is in use.
-	//   - inUse counts those backoffs, so that each is longer than the last.
+	// disconnects counts the connections in a row that a node closed right after their OPEN.
+	// inUse counts how often the name was found in use, so that each backoff is longer.
 	disconnects, inUse int
-	suspected          *NameInUseError
-	findingRival       bool
-	refused            error
+	// suspected is set, and the replication is stopped, after too many such disconnects.
+	suspected *NameInUseError
+	// findingRival is set while we ask the node whether the name is still in use.
+	findingRival bool
+	// refused is the error for all calls while we back off because the name is in use.
+	refused error
 	// outdated means that the replication must reconnect, usually because features or certificates
 	// have changed. Connections are numbered, and those up to outdatedTo have the old settings.
 	outdated   bool
@@ -316,9 +317,9 @@ func (m *managerMachine) failHeld(s *replicationState, err error, now time.Time)
 	}
 }
 
-// fenceByName carries out the Fence calls that are queued for a replication that isn't running. For
-// each, the manager opens a connection with the replication's name, which makes the engine close
-// any old one.
+// fenceByName carries out the queued calls of [Manager.Fence] for a replication that isn't running.
+// The manager opens a connection under the replication's name, which makes the engine close any old
+// connection of that name and end its streams.
 func (m *managerMachine) fenceByName(s *replicationState) {
 	for _, id := range s.heldFences {
 		m.emit(fenceReplication{call: id, key: s.key, byName: true})
@@ -404,9 +405,8 @@ func (m *managerMachine) neededReplications() map[replicationKey]bool {
 	return m.replicationsOf(func(*replica) bool { return true })
 }
 
-// replicationsOf returns the replications that carry, or are about to carry, the stream of a
-// vbucket that matches the filter. It always includes replications on which a failed takeover has
-// yet to be ended.
+// replicationsOf returns the replications that the selected vbuckets use, or are about to use. It
+// also includes every replication on which a failed takeover may still be running.
 //
 // The scan of the vbuckets stops once every replication is in the result, which usually happens
 // early.
@@ -526,9 +526,9 @@ func (m *managerMachine) refresh(id callID) {
 	m.answer(id, nil)
 }
 
-// rebuildOutdated makes one replication reconnect if its settings, such as certificates, are
-// outdated. It picks one that has no operation in progress. No other replication reconnects until
-// that one is up again, so a bad certificate breaks only one.
+// rebuildOutdated picks an idle replication whose settings, such as certificates, are outdated, and
+// makes it reconnect. It picks the next only when the previous one is up again, so that a bad
+// certificate breaks just one replication.
 func (m *managerMachine) rebuildOutdated() {
 	if m.rebuilding != (replicationKey{}) || len(m.prepares) > 0 {
 		return
@@ -590,8 +590,7 @@ func (m *managerMachine) handleSilentNode(node string, reason error) {
 }
 
 // handleNodeReturn is called when a node is reachable again. It cuts short the backoff of the
-// replications and streams that involve the node. Streams that have failed before are still retried
-// one at a time.
+// replications and streams that involve the node.
 func (m *managerMachine) handleNodeReturn(node string, now time.Time) {
 	if m.stop.asked {
 		return
@@ -647,8 +646,10 @@ func existsAlready(err error) bool {
 
 // retryExisting is called when an engine has refused an ADD_STREAM because it already has a stream
 // for the vbucket. That stream may be left over from an earlier connection and about to end, so at
-// first we just retry. If the stream is still there after Limits.Close, or the vbucket has failed
-// before, we look for other processes' connections and close them.
+// first we just retry.
+//
+// If the refusals continue, the stream may belong to another manager, so we look for connections
+// that aren't ours and close them.
 func (m *managerMachine) retryExisting(r *replica, now time.Time) {
 	if r.exists.IsZero() {
 		r.exists = now
@@ -677,12 +678,8 @@ func (m *managerMachine) searchForeign(now time.Time) {
 	m.emit(nukeForeign{ours: ours})
 }
 
-// handleForeignNuked handles the result of closing other processes' connections, which we did
-// because the engine claimed to have some vbuckets' streams already. It schedules a retry for those
-// vbuckets.
-//
-// If there were no such connections, one of our own must have the stream. The vbucket's replication
-// is then marked to reconnect once it has no operation in progress.
+// handleForeignNuked handles the result of [managerMachine.searchForeign], and schedules a retry
+// for the vbuckets that were waiting for it.
 func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time) {
 	m.foreignSearch.asked = false
 	for _, r := range m.sortedReplicas() {
@@ -694,6 +691,8 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 			r.notBefore = time.Time{}
 			continue
 		}
+		// If the search found nothing, one of our own connections must have the stream. Make the
+		// replication reconnect once it is idle.
 		if s, ok := m.replications[m.key(r.desired, r.vb)]; ok && err == nil && m.needsRestore(r) {
 			s.outdated, s.outdatedTo = true, s.incarnation
 		}
@@ -707,9 +706,9 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 // connection when a new one takes its name, so two managers can keep disconnecting each other and
 // replicate nothing.
 //
-// It counts the connections in a row that a node has closed right after they opened, and stops the
-// replication if there are too many. A restarting engine causes the same symptom, so tick later
-// asks the node whether the name really is in use.
+// The replication is stopped if a node closes too many connections in a row right after they open.
+// A restarting engine causes the same symptom, so the manager later asks the node whether the name
+// really is in use.
 func (m *managerMachine) countDisconnect(s *replicationState, reason error, now time.Time) {
 	if s.upAs != s.incarnation || !errors.Is(reason, ErrSocketClosed) || now.Sub(s.upSince) >= disconnectedWithin {
 		s.disconnects = 0
@@ -729,11 +728,12 @@ func (m *managerMachine) countDisconnect(s *replicationState, reason error, now 
 	m.stopReplication(s)
 }
 
-// handleRivalCheck handles a node's reply to the question whether our connection name is in use.
-// The replication is stopped, so a connection with that name must belong to another process.
+// handleRivalCheck handles a node's reply to the question whether our connection name is in use. We
+// stopped the replication before asking, so a connection with that name must belong to another
+// process.
 //
-// If there is one, the replication stays down for at least firstInUseRetry. Otherwise it restarts:
-// almost at once the first time, and after a growing backoff if this recurs.
+// If the name is in use, the replication stays down for at least firstInUseRetry. Otherwise it
+// restarts, after a backoff that grows with each false alarm.
 func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || !s.findingRival {

@@ -13,21 +13,24 @@ type Status struct {
 	Links            []ReplicationStatus
 	// Desired is the desired producer of each vbucket.
 	Desired map[uint16]string
-	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A
-	// vbucket is quarantined if it crashed a connection or its stream could not be restored.
+	// KeptApart lists the vbuckets whose streams are retried one at a time, with the time of the
+	// next attempt for each. A vbucket is listed if its stream could not be reopened, or is
+	// suspected of making a DCP connection fail.
 	KeptApart map[uint16]time.Time
 	// Held lists the vbuckets whose lost streams the manager doesn't reopen, because the producer
 	// has asked the local copy to roll back. Each value is the seqno to which it would roll back.
 	// See [RollbackRefused].
 	Held map[uint16]uint64
-	// Orphaned lists the vbuckets that have lost their stream while an operation, such as a move,
-	// owns them. The manager leaves it to that operation to reopen the stream; see [Manager.Apply].
-	// The list is sorted.
+	// Orphaned lists, in order, the vbuckets that have lost their stream while they have an owner:
+	// an operation, such as a move, named in [Manager.Apply]. The [Manager] leaves it to the owner
+	// to reopen the stream.
 	Orphaned []uint16
-	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the
-	// node's engine is alive, even if it is otherwise unreachable: idle connections carry a NOOP
-	// about every second. A node is listed as long as it has a replication and has been heard from.
-	// The times never decrease.
+	// Heard is when each node last sent a byte over one of this manager's replications. Even idle
+	// connections carry a NOOP about every second, so a recent time shows that the node's engine is
+	// alive. The times never decrease.
+	//
+	// A node is listed from its first byte until the manager has no more replications with that
+	// node.
 	Heard map[string]time.Time
 	// StreamRequests counts the manager's attempts to open or reopen a stream, whether or not they
 	// succeeded. If two snapshots have the same count, no copy has been given a new stream in
@@ -99,9 +102,9 @@ func (m *managerMachine) status() Status {
 	return status
 }
 
-// awaitsCrashEvent reports whether a failed call has shown that the connections have crashed, but
-// the crash event has not arrived yet. Until that event, lastErr is nil and the dead streams are
-// still recorded as open.
+// awaitsCrashEvent reports whether the manager knows from a failed stream operation that the
+// replication has crashed, but has yet to receive [ReplicationCrashed]. Until that event arrives,
+// lastErr is nil and the dead streams are still recorded as open.
 func (s *replicationState) awaitsCrashEvent() bool {
 	return s.phase == replicationConnecting && s.upAs != 0 && s.lastErr == nil
 }

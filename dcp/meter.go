@@ -115,9 +115,9 @@ func (r *replicationMeter) recordLoss(state meterState) {
 	clear(r.began)
 }
 
-// enter sets the state that the metrics report, unless that state is meterDown. A replication that
-// has given up counts as down until the manager starts it again, even if its old processes still
-// report changes.
+// enter sets the state that the metrics report. It does nothing if the current state is meterDown:
+// a replication that has given up counts as down until the manager starts it again, even if its old
+// processes still report changes.
 func (r *replicationMeter) enter(state meterState) {
 	if r.state != meterDown {
 		r.state = state
@@ -149,9 +149,8 @@ func (r *replicationMeter) recordTransition(now time.Time, vb uint16, from, to s
 	}
 }
 
-// recordStreamEnd counts a STREAM_END frame, which may be malformed. It is counted under its reason
-// and under the given label, which is the state of the stream that ended, as returned by
-// vbucket.endOf.
+// recordStreamEnd counts a STREAM_END frame, which may be malformed. The count is labelled with the
+// frame's reason and with the second argument, which comes from [vbucket.endOf].
 func (r *replicationMeter) recordStreamEnd(f mcbp.Frame, of string) {
 	status := wordOther
 	if extras := f.Extras(); len(extras) == 4 {

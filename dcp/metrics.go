@@ -193,9 +193,9 @@ type collector struct {
 	members map[*metrics]struct{}
 }
 
-// maxAttempts limits the retries in addToCollector. It has to retry when it finds a registered
-// collector that the last manager has just left. That collector is about to be unregistered, so
-// only a broken registerer reaches the limit.
+// maxAttempts limits the retries in addToCollector. A retry is needed if the registered collector
+// is being unregistered because no manager uses it any more. That takes only a moment, so only a
+// broken registerer reaches the limit.
 const maxAttempts = 1000
 
 // addToCollector adds m to the registerer's collector, registering one if necessary.

@@ -17,13 +17,12 @@ import (
 //
 // Engines apply a collection's maximum TTL to replicated documents too. A backfill contains the
 // event that created the collection and the last event that modified it, but none in between. So
-// all documents before that last event would get the collection's original limit.
+// all documents before that last event would get the original limit, even if it had been lifted
+// when they were written.
 //
-// If the limit has changed since the creation, the filter therefore rewrites the creation event to
-// say "no limit". The modification event later sets the real limit. Writing the current limit
-// instead would be wrong, because it would shorten the lives of documents written before it was
-// set. If the limit is unchanged, the event is left alone, because there may be no modification
-// event to set the limit again.
+// If the limit has changed, the filter therefore rewrites the creation event to say "no limit".
+// Those documents then keep the expiry that they have on the producer, and the modification event
+// sets the real limit afterwards.
 //
 // Only the goroutine that reads from the producer uses the filter.
 type oldTTLFilter struct {
@@ -34,9 +33,9 @@ type oldTTLFilter struct {
 	// opened when the first collection needs to be checked.
 	producer *kv.Client
 
-	// current is the uid of the producer's collections manifest, and checked is how many bytes of
-	// DCP traffic had been received when we asked for it. The uid is thus at least as new as any
-	// snapshot in those bytes, and need not be read again until more arrive.
+	// current caches the uid of the producer's collections manifest. checked is the result of
+	// received() when the uid was read. Any manifest change behind the events in those bytes had
+	// already happened by then, so the cache is valid until more bytes arrive.
 	current, checked uint64
 	// limits caches each collection's maximum TTL, and uid identifies the manifest that they come
 	// from. One cache serves all vbuckets, because reading the limits is slow if there are many
@@ -52,11 +51,12 @@ type collectionTTL struct {
 	seconds uint32
 }
 
-// apply checks a SYSTEM_EVENT. If the event creates a collection whose maximum TTL has changed
-// since, apply removes the limit from the frame, in place.
+// apply checks a SYSTEM_EVENT. If the event creates a collection whose maximum TTL on the producer
+// is now different, apply rewrites the frame in place to say "no limit"; [oldTTLFilter] explains
+// why.
 //
-// It only handles events encoded with FlatBuffers. A stream that uses the packed encoding has no
-// modification events, so nothing would set the real limit afterwards.
+// It only handles events encoded with FlatBuffers. A stream in the packed encoding has no
+// modification events, so the replica would never learn the current limit.
 func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 	event, err := mcbp.ParseSystemEvent(f)
 	if err != nil {
@@ -72,6 +72,7 @@ func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 			return fmt.Errorf("reading the maximum TTL of collection %q in vb %d: %w", event.Key, event.VBucket, err)
 		}
 	}
+	// Leave an unchanged limit alone, because no modification event may follow to restore it.
 	if limit, exists := t.limits[created.ID]; exists && limit != (collectionTTL{created.HasMaxTTL, created.MaxTTL}) {
 		created.Exempt()
 	}

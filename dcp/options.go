@@ -117,10 +117,9 @@ type Limits struct {
 	// Backlog is the maximum number of unanswered vbucket operations per replication. Default
 	// 131072, two for every possible vbucket.
 	Backlog int
-	// Suspects is the maximum number of vbuckets per replication that are set aside after being
-	// blamed for a crash, to be retried one at a time. If a crash's error blames more, probably no
-	// single vbucket is at fault, so the rest are reopened together with the healthy ones. Default
-	// 64.
+	// Suspects is the maximum number of vbuckets per replication that are set aside because a
+	// crash's error names them. Their streams are retried one at a time. Vbuckets beyond the limit
+	// are reopened together with the healthy ones. Default 64.
 	Suspects int
 	// Flight is how many control events a connection remembers for its crash report and
 	// [Manager.Flight]. Each takes 32 bytes. The maximum is 65,536. Default 256.

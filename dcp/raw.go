@@ -76,7 +76,8 @@ func (RawShutDone) rawEffect()    {}
 // slow from one that is stuck.
 type RawTraffic struct {
 	// Progress returns a counter that rises with each CONTROL frame on the connection, and with
-	// each frame of the vbucket's stream. A change extends the timeout of the vbucket's operation.
+	// each frame of the vbucket's stream. Whenever the counter rises, the vbucket's pending stream
+	// operation gets more time.
 	Progress func(vb uint16) uint64
 	// Unwritten reports whether frames from a [RawInject] are still waiting to be written to the
 	// given socket.
@@ -130,9 +131,11 @@ func (c *RawConsumer) Awaits() bool { return c.machine.isAwaitingAnswer() }
 func (c *RawConsumer) Streams() []uint16 { return c.machine.streams() }
 
 // RawReplicator is the state machine that sits between a [Manager] and the connections of one
-// replication, without the process that normally runs it. It forwards calls to the consumer
-// connection, and makes sure that each gets a reply even if a connection crashes. Like
-// [RawConsumer], it is meant for exhaustive tests and for programs with their own I/O.
+// replication. It forwards calls to the consumer connection, and makes sure that each gets a reply
+// even if a connection crashes.
+//
+// Like [RawConsumer], it does no I/O itself, and is meant for exhaustive tests and for programs
+// with their own I/O.
 type RawReplicator struct{ machine *replicatorMachine }
 
 // RawConn is one incarnation of a connection process.

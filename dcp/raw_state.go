@@ -9,12 +9,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// RawNames lets [RawConsumer.AppendState] encode equivalent states identically. The machines only
-// compare opaques and call IDs for equality, so their actual values don't matter. These functions
+// RawNames lets [RawConsumer.AppendState] encode equivalent states identically. A RawConsumer only
+// compares opaques and call IDs for equality, so their actual values don't matter. These functions
 // map each value to a small number, which is encoded in its place.
 //
-// Return a negative number for a value that only the machine still remembers, and that can't appear
-// in any future input.
+// Return a negative number for a value that can't appear in any future input. The encoding doesn't
+// distinguish between such values.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int
@@ -28,8 +28,11 @@ type RawVBucket struct {
 	// only valid if Known is true.
 	Known  bool
 	Stream mcbp.Opaque
-	// Born means that the stream is live, but the call that opened it has not been answered yet.
-	// Held means that some unanswered call needs the stream, and will fail if it ends.
+	// A call that opens several streams is only answered when all of them are done. The next two
+	// fields describe the stream during that wait.
+	//   - Born: the call that opened this stream is still unanswered.
+	//   - Held: some unanswered call opened this stream or found it open, and will fail if the
+	//     stream ends.
 	Born, Held bool
 	// Busy means that an operation on the vbucket's stream is in progress. Queued is the number of
 	// further operations that are waiting for it to finish.

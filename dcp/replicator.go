@@ -22,8 +22,8 @@ const (
 	// ProducerConnectionID is the connection to the node that sends.
 	ProducerConnectionID = "producer connection"
 	// ConsumerConnectionID identifies the process that connects to the node that receives the data.
-	// It crashes on purpose if the producer ends a stream before the consumer has replied to the
-	// stream's ADD_STREAM.
+	// That process crashes, to force a reconnect, if the producer ends a stream before the consumer
+	// has answered its ADD_STREAM. The stream's state on the consumer is unknown in that case.
 	ConsumerConnectionID = "consumer connection"
 )
 
@@ -163,8 +163,8 @@ type (
 	replicatorTick    struct{}
 	graceExpired      struct{}
 	// replicationEvent carries an event to the manager; events arrive in order. Each start of a
-	// replication gets a new env, by which the manager recognises late events from before a
-	// restart.
+	// replication creates a new [replicationEnv], so the manager compares the pointers to recognise
+	// late events from before a restart.
 	replicationEvent struct {
 		env   *replicationEnv
 		event Event
@@ -180,9 +180,9 @@ func newReplicator(env *replicationEnv) *replicator {
 	}
 }
 
-// Init traps exits, so that a shutdown from the supervisor waits its turn in the mailbox. When the
-// connections crash once too often, their supervisor gives up and the replicator is shut down at
-// once. It must handle the crash first, because no other process could report it.
+// Init traps exits, so that the replicator handles its queued messages before it is shut down. A
+// crash of the connections can make their supervisor give up, which shuts down the replicator too.
+// No other process could report that last crash.
 func (r *replicator) Init(c *actors.Context) error {
 	c.TrapExits()
 	return nil
@@ -314,11 +314,10 @@ func (r *replicator) handleAnswer(msg actors.Response) {
 	}
 }
 
-// announce publishes the crash events among the machine's pending effects, ahead of all other
-// effects. A subscriber whose call fails in the crash thus sees the cause before it gets the error.
+// announce publishes the crash events in r.machine.out early, before the replies to the calls that
+// failed in the crash. A subscriber whose call fails thus sees the cause before it gets the error.
 //
-// The manager needs the opposite order, so it is only told of the crash after the failed calls have
-// their replies.
+// This doesn't affect the manager, which relies on getting the replies first.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
 		events, _ := e.(RawPublish)

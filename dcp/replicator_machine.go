@@ -97,8 +97,9 @@ func (m *replicatorMachine) handleConnectFailed(err error) { m.refused = err }
 var errNotAdmitted = errors.New("the consumer doesn't admit clients")
 
 // handleConsumerNotAdmitted is called when we can't connect because the consumer has client traffic
-// disabled. It fails the pending requests to reopen the connection. Letting them wait could
-// deadlock, because their callers may only enable traffic once the requests have completed.
+// disabled. It fails the pending fence requests, which are waiting for a new connection. Otherwise
+// they could deadlock: a caller of [Manager.Fence] or [Manager.Prepare] may not enable traffic
+// until that call returns.
 func (m *replicatorMachine) handleConsumerNotAdmitted() {
 	for _, f := range m.fences {
 		m.emit(RawReply{Call: f.id, Err: errNotAdmitted})
@@ -240,15 +241,16 @@ func (m *replicatorMachine) cancelWaiting(err error) {
 func (m *replicatorMachine) fence(id callID) {
 	after := m.incarnation
 	if !m.consumer.open {
-		// The current connection has yet to open, and its OPEN will end the streams of all earlier
-		// ones. So wait for this connection rather than for the next.
+		// The current connection has yet to open. Its OPEN will end the streams of all earlier
+		// connections, so we can reply then, without another reconnect.
 		after -= min(after, 1)
 	}
 	m.fenceAfter(id, after)
 }
 
-// fenceAfter is like fence, but only has to end the streams of the connection with the given number
-// (incarnation). It replies as soon as any later connection is open, which may be at once.
+// fenceAfter is like fence, but only has to end the streams of the connection with the given
+// number. The engine ends them when a later connection opens under the same name. If one already
+// has, fenceAfter replies at once.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
 		m.emit(RawReply{
@@ -273,8 +275,9 @@ func (m *replicatorMachine) beginShut() {
 	m.cancelWaiting(ErrShut)
 }
 
-// disconnect is called when one of the nodes is unresponsive. It fails the queued calls, and closes
-// the connections if they are up, which fails the forwarded calls too.
+// disconnect is called when the producer or the consumer is unresponsive. It fails the calls that
+// are waiting for a connection. If the connections are up, it closes them, which fails the calls in
+// progress too.
 func (m *replicatorMachine) disconnect(reason *CrashError) {
 	m.silent = reason.Err
 	m.cancelWaiting(&NotConnectedError{Err: reason.Err})

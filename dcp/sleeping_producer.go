@@ -19,9 +19,10 @@ const (
 	// asleepAfter is how long a producer must be silent before we try to wake it. It is longer than
 	// the interval between NOOPs.
 	asleepAfter = 1500 * time.Millisecond
-	// wakeFor is the length of silence after which we stop trying to wake a producer. Otherwise our
-	// frames would keep its idle timeout from ever expiring. Stopping is safe: a frozen engine
-	// finds the earlier frames in its socket when it resumes.
+	// wakeFor is how long a producer may be silent before we stop sending it frames to wake it.
+	// Those frames count as activity, so they would keep the engine from ever closing a dead
+	// connection as idle. Stopping is safe: a frozen engine finds the earlier frames in its socket
+	// when it resumes.
 	wakeFor = 10 * time.Second
 )
 

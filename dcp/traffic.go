@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// traffic counts the bytes that the replications of one manager have carried. It outlives their
-// connections and the manager's process. Reading it involves no process, so a peer that hangs can't
-// delay it.
+// traffic counts the bytes that the replications of one manager have carried. The counts survive
+// reconnects and restarts of the manager's actor. Reading them only takes a mutex, so a peer that
+// hangs can't delay a reader.
 type traffic struct {
 	mu           sync.Mutex
 	replications map[replicationKey]*replicationTraffic

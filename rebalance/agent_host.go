@@ -104,18 +104,26 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 // When HandOver has returned, stop the engine, whatever the result, and then close the agent. An
 // error says why the node has not been taken out of all its buckets.
 //
-// If several nodes want to stop, they hand over one at a time, and HandOver waits for this node's
-// turn. It returns by the deadline of ctx, or within 1 min if ctx has no deadline. No move starts
-// in the last 8 s before the deadline. HandOver also gives up after 10 s without an answer from a
-// leader, unless a leader has told it to wait. Calls that overlap share one handover.
+// If [AgentConfig].EngineFolder is set, that folder must be writable, because the request is passed
+// on through files in it.
+//
+// # Waiting
+//
+// Nodes hand over one at a time, so HandOver may have to wait for another node. Overlapping calls
+// for the same node share one handover.
+//
+// HandOver returns by the deadline of ctx, or within 1 min if ctx has no deadline. No move starts
+// in the last 8 s. HandOver also gives up after 10 s without an answer from a leader, unless a
+// leader has told it to wait.
+//
+// # Afterwards
 //
 // The manager adds the node back automatically when its engine has restarted. If the engine is
 // still running 1 min after the call, the manager assumes that the stop was called off, and adds
-// the node back too. If a call fails before anything has moved, the node gives up its turn, and the
-// call doesn't delay an automatic failover of the node.
+// the node back too.
 //
-// If [AgentConfig].EngineFolder is set, that folder must be writable, because the request is passed
-// on through files in it.
+// If HandOver fails before anything has moved, the next node may hand over, and automatic failover
+// treats this node as usual.
 func (a *Agent) HandOver(ctx context.Context) error { return a.HandOverWith(ctx, HandOverOptions{}) }
 
 // HandOverOptions are the options of [Agent.HandOverWith].

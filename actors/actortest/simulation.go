@@ -43,14 +43,13 @@ var _ actors.Resumer = (*Simulation)(nil)
 
 // step is a goroutine that is waiting for its turn in the simulation. It is either about to run a
 // newly scheduled function, or about to continue after a wait.
-//
-// Steps are sorted by key before one is picked, so keys must be the same in every run. Scheduled
-// functions are numbered in order. A goroutine that has waited uses the ID that it passed to Resume
-// instead, because such goroutines wake up in random order.
 type step struct {
 	waited bool
-	key    uint64
-	begin  chan struct{}
+	// key orders the steps before one is picked, so it must be the same in every run. Scheduled
+	// functions are numbered in order. Waiting goroutines wake up in random order, so their key is
+	// the argument of [Simulation.Resume].
+	key   uint64
+	begin chan struct{}
 }
 
 // NewSimulation returns a dispatcher for one system.

@@ -23,9 +23,11 @@ type Panic struct {
 // maxStack bounds the recorded stack frames.
 const maxStack = 64
 
-// Recovered records the stack for the value returned by recover, so call it in the deferred
-// function. A nil value stands for runtime.Goexit. A panic that was passed on keeps its value and
-// its stack.
+// Recovered wraps the result of recover in a [Panic]. Call it in the deferred function, because it
+// records the current stack. A nil value stands for runtime.Goexit.
+//
+// If the value is already a Panic, for example because [Group.Wait] has re-raised a worker's panic,
+// Recovered returns the original.
 func Recovered(value any) *Panic {
 	switch earlier := value.(type) {
 	case forwarded:

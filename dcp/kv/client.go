@@ -65,9 +65,9 @@ type Client struct {
 	noDownload error
 	// transferred is the total size of the requests written and the replies read, in bytes.
 	transferred atomic.Uint64
-	// firstWaiting is the function that was passed to [Client.HoldBack], or nil. It finds the
-	// requests that may block inside the engine. If it is set, a call must acquire sendLock before
-	// it sends.
+	// firstWaiting is the function that was passed to [Client.HoldBack], or nil. If it is set, a
+	// call acquires sendLock before it sends. A request that may block inside the engine keeps the
+	// lock until it is answered, so that nothing is pipelined behind it.
 	firstWaiting atomic.Pointer[func([]mcbp.Packet) int]
 	sendLock     chan struct{}
 
@@ -94,8 +94,9 @@ type call struct {
 	multi bool // STAT: many answers, the last one with an empty key
 	// first is the opaque of the first request. The remaining requests have consecutive opaques.
 	first uint32
-	// requests is the caller's slice, which must not be used after the caller has given up. So when
-	// the call is abandoned, the requests' keys are copied to keys, and requests is cleared.
+	// requests belongs to the caller, so it is set to nil when the call is abandoned. From then on,
+	// the field keys holds a copy of the document keys, for the bookkeeping behind
+	// [Client.HasAbandoned].
 	requests []mcbp.Packet
 	keys     []string
 
@@ -214,8 +215,9 @@ func (c *Client) Settled() <-chan struct{} {
 	return settled
 }
 
-// settleWhile goes through the abandoned calls, oldest first, and closes their settled channels. It
-// stops at the first call for which isFinished returns false. The caller holds mu.
+// settleWhile marks abandoned calls as finished, oldest first, which wakes those who wait on
+// [Client.Settled]. It stops at the first call for which isFinished returns false. The caller holds
+// mu.
 func (c *Client) settleWhile(isFinished func(*call) bool) {
 	for len(c.unsettled) > 0 && isFinished(c.unsettled[0]) {
 		close(c.unsettled[0].settled)

@@ -18,9 +18,11 @@ import (
 const engine = "ep.so"
 
 // EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes. It
-// protects semicolons, backslashes, and leading and trailing spaces. Engines 8.0 and later parse
-// the list twice, which undoes the escaping. On those engines, a semicolon or backslash still ends
-// the value, so a value that contains either character should be at the end of the list.
+// protects semicolons, backslashes, and leading and trailing spaces.
+//
+// Engines 8.0 and later parse the list twice, which undoes the escaping, so a semicolon or
+// backslash still cuts the value short. Put such a value last, where it can't affect the parsing of
+// other parameters.
 func EscapeConfig(value string) string { return configEscaper.Replace(value) }
 
 var configEscaper = strings.NewReplacer(`\`, `\\`, `;`, `\;`, " ",

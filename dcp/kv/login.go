@@ -294,8 +294,8 @@ func (c *scramConversation) verify(final string) error {
 }
 
 // secrets holds the sent data that must never appear in an error: the password first, then the
-// login messages. A peer that does not speak the protocol may echo this data at any time, and the
-// echo would be parsed as a frame header.
+// login messages. A peer that does not speak the protocol may echo this data. The echo looks like a
+// malformed frame header, and the resulting error would show its bytes.
 type secrets [][]byte
 
 // secretPiece is the number of consecutive bytes of a secret that counts as a leak.
@@ -331,9 +331,9 @@ func (s secrets) in(header []byte) bool {
 				return true
 			}
 		}
-		// An echoed password may also overlap the start or the end of the header by fewer than
-		// secretPiece bytes. Look for such short overlaps only for the password, because a login
-		// message may begin with the same bytes as any other frame.
+		// The header may also begin or end with just a few bytes of a secret. Check this only for
+		// the password. A login message is itself a frame, so its first bytes would match harmless
+		// headers.
 		for n := 1; i == 0 && n <= min(len(words), secretPiece-1); n++ {
 			if bytes.HasPrefix(header, words[len(words)-n:]) || bytes.HasSuffix(header, words[:n]) {
 				return true

@@ -123,11 +123,13 @@ const fsyncInterval = 2 << 20
 
 // DownloadSnapshot makes the node download a vbucket's files from the active copy at source, for
 // the bucket that was given to [Connect]. It returns at once, even if the download will fail; see
-// [Client.SnapshotStatus]. The node gets the credentials of source, whose user needs the privilege
-// Administrator on both nodes.
+// [Client.SnapshotStatus].
 //
-// Each download occupies one of the node's AuxIO threads. If none is left to serve other nodes,
-// engines can deadlock.
+// The node logs in with source.Credentials. That user needs the Administrator privilege on both
+// nodes.
+//
+// Each download occupies one of the node's AuxIO threads. Leave a thread free to serve other nodes'
+// downloads, or the engines can deadlock.
 func (c *Client) DownloadSnapshot(ctx context.Context, vb uint16, source Endpoint) error {
 	if c.noDownload != nil {
 		return c.noDownload

@@ -177,9 +177,9 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	for _, info := range read.all {
 		switch {
 		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
-			// The high seqno is past the snapshot's end. The engine reads the end first, so a later
-			// snapshot began to arrive between its two reads. Only the earlier snapshot is known to
-			// be complete.
+			// The engine collects these stats one by one, SnapshotEnd before HighSeqno. A new
+			// snapshot has begun to arrive in between, so only the earlier snapshot is known to be
+			// complete.
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
 		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno
@@ -193,10 +193,8 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 // persistedSnapshot is the seqno range of the DCP snapshot that a copy last wrote to disk, in whole
 // or in part.
 //
-// It helps to work out how far a copy is complete while the copy is in the middle of a snapshot.
-// The exact answer is the end of the previous snapshot, which engines don't report. But the copy is
-// complete at least up to the last snapshot that is entirely on disk, and up to the last durable
-// write that it has acknowledged.
+// Engines don't report where a copy's last complete snapshot ended. [persistedSnapshot.complete]
+// derives a lower bound from this range.
 type persistedSnapshot struct{ start, end uint64 }
 
 // complete returns the seqno up to which the copy on disk has every change, given the highest seqno

@@ -48,10 +48,12 @@ type activeStream struct {
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole and from track how far the consumer's copy is complete: up to from before it receives
-	// the items in queue, and up to whole afterwards. The consumer is known to have every prepare
-	// up to from, so those durable writes can be completed with a COMMIT rather than a full
-	// mutation.
+	// These two seqnos say how far the consumer's copy is complete:
+	//   - from: before the consumer receives the queued items.
+	//   - whole: after it has received them.
+	//
+	// The consumer has every prepare up to the first seqno, so those durable writes can be
+	// completed with a COMMIT rather than a full mutation.
 	whole, from uint64
 	markers     int
 }
@@ -213,9 +215,9 @@ func (s *activeStream) capture() bool {
 		return false
 	}
 	s.buffer = s.queue
-	// Send a marker unless the previous one already covers these items. That can happen if this
-	// copy is a replica that is still receiving a snapshot itself: the marker then announces the
-	// end of that snapshot, not the high seqno, so it also covers items that arrive later.
+	// Send a marker unless the previous one already covers these items. A marker can cover future
+	// items if this copy is a replica in the middle of a snapshot, because the marker announces the
+	// end of that whole snapshot.
 	if newest := s.queue[len(s.queue)-1].seqno(); newest > s.marked {
 		end = min(end, max(s.request.End, high))
 		s.mark(mcbp.SnapshotMarker{
@@ -340,8 +342,8 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 }
 
 // withoutBody returns an item's value and datatype for a consumer that asked for no values. Only
-// the extended attributes remain, and only if the consumer asked for them. Some consumers still
-// need the datatype of the whole document.
+// the extended attributes remain, and only if the consumer asked for them. With
+// [mcbp.OpenFlagNoValueKeepType], the datatype still describes the whole document.
 func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) {
 	if section, _, status := it.split(); p.xattrs && status == mcbp.StatusSuccess && section != nil {
 		value, datatype = section, mcbp.DatatypeXattr

@@ -70,10 +70,11 @@ type bucket struct {
 
 	// admin serialises commands that create, change and delete vbuckets.
 	admin sync.Mutex
-	// standalone is the bucket's UUID while the node serves it without a cluster manager, and empty
-	// otherwise. admitsAtStart means that the bucket, which is or once was standalone, admits
-	// clients after a restart. Both are guarded by admin.
-	standalone    string
+	// standalone is empty unless the node serves the bucket without a cluster manager, in which
+	// case it holds the bucket's UUID. The admin mutex guards it.
+	standalone string
+	// admitsAtStart means that the bucket serves clients after a restart without waiting for a
+	// manager. It only applies to a bucket that was created standalone. The admin mutex guards it.
 	admitsAtStart bool
 
 	mu sync.Mutex
@@ -571,9 +572,9 @@ func (b *bucket) takesReplicas() bool {
 	return b.memory.Load() <= b.quota.Load()
 }
 
-// isOverrun reports whether the bucket holds more data than producers that obey flow control could
-// have sent. That amount is the quota plus, for each consumer, its flow-control buffer and one
-// document of the largest size, by which a limit may be overshot.
+// isOverrun reports whether the bucket is so far over its quota that a producer must be ignoring
+// flow control. Once the bucket is full, a well-behaved producer can still send one flow-control
+// buffer of data, plus one document of the largest size.
 //
 // The buffers count bytes on the wire. Comparing them with memory is safe, because an item takes no
 // more memory than its message.

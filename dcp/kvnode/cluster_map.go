@@ -414,9 +414,9 @@ func (b *bucket) endStandalone(cleared bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// clearUnused deletes all of the bucket's vbuckets if none of them has ever held a document, and
-// reports whether it did. A vbucket that is damaged on disk is assumed to have held documents. The
-// caller holds admin.
+// clearUnused deletes all of the bucket's vbuckets if they are all active and have never held a
+// document, and reports whether it did. A vbucket that is damaged on disk is assumed to have held
+// documents. The caller has locked b.admin.
 func (b *bucket) clearUnused() bool {
 	used := func(v *vbucket) bool { return v.high > 0 || v.state != mcbp.VBucketActive }
 	for _, remove := range []bool{false, true} {

@@ -24,8 +24,8 @@ func (b *bucket) currentManifest() *manifest {
 }
 
 // changeManifest stores a new manifest and applies it to the active copies of all vbuckets.
-// Replicas learn of the change through events from their actives. If the manifest is refused, why
-// may give details.
+// Replicas learn of the change through events from their actives. If the manifest is refused, the
+// second result may explain the reason.
 func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	next, status := parseManifest(text)
 	if status != mcbp.StatusSuccess {
@@ -727,8 +727,8 @@ func (r *flatReader) field(number int) int64 {
 	return r.table + at
 }
 
-// open returns the scopes and collections that currently exist in this copy of the vbucket. It
-// needs no lock. The result stays current for as long as the caller holds mu.
+// open returns the scopes and collections that currently exist in this copy of the vbucket. It is
+// safe to call without mu, but the result may then become outdated at any time.
 func (v *vbucket) open() *collectionSet {
 	if s := v.collections.Load(); s != nil {
 		return s

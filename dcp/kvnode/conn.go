@@ -67,8 +67,8 @@ type conn struct {
 	//   - a pending vbucket to become active;
 	//   - replicas to acknowledge a durable write.
 	//
-	// The client may give up and disconnect during such a wait. The node must still execute the
-	// requests that it had sent, so [conn.flush] then keeps the connection open.
+	// The client may disconnect during such a wait, leaving unread requests in the socket.
+	// [conn.flush] uses the flag to make sure that they are still executed.
 	stalled atomic.Bool
 
 	// The fields below are only used by the goroutine that reads the connection's requests.
@@ -259,18 +259,16 @@ func (c *conn) drainOutbox() {
 	c.out.waitBelow(outboxLimit)
 }
 
-// flush writes the pending output to the socket. If the write fails, flush closes the connection,
-// and the reader goroutine notices that.
-//
-// The exception is a non-DCP client that disconnects after one of its requests has had to wait, for
-// example for a durable write to commit. Its connection stays open, so that the node, like a real
-// engine, still executes the requests that piled up during the wait.
+// flush writes the pending output to the socket. If the write fails, flush normally closes the
+// connection, and the reader goroutine notices that.
 func (c *conn) flush() {
 	err := c.out.flush(c.writer())
 	if err == nil {
 		return
 	}
 	isGone := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
+	// If a non-DCP client has left while a request was blocked, more requests may be waiting in the
+	// socket. A real engine still executes them, so don't close our end yet.
 	if !isGone || !c.stalled.Load() || c.end() != nil {
 		c.close()
 	}

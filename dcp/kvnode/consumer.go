@@ -698,8 +698,8 @@ func (c *consumer) transfer(s *passiveStream, f mcbp.Frame) mcbp.Status {
 }
 
 // apply applies a data message from the producer. The message is answered only if it cannot be
-// applied, or if it completes a snapshot that the producer wants confirmed. A producer is
-// disconnected if it sends more than the bucket's quota and the flow-control buffer allow.
+// applied, or if it completes a snapshot that the producer wants confirmed. apply disconnects a
+// producer that ignores flow control; see [bucket.isOverrun].
 func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	if c.b.isOverrun() {
 		return errOverrun

@@ -687,11 +687,9 @@ func (v *vbucket) maskLockedCAS(it *item, now time.Time) *item {
 	return it
 }
 
-// checkLock is for read-modify-write commands. Its receiver is the version that the command has
-// read, which may be nil, and it returns that version if the command may go on.
-//
-// If the document is locked, the client must have supplied a CAS, which checkLock copies into the
-// version. Whether it is the lock's CAS is checked later, when the change is stored.
+// checkLock refuses a read-modify-write command if the document is locked and the client has
+// supplied no CAS. The receiver is the document that the command has read, or nil. On success,
+// checkLock returns the receiver.
 func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	switch {
 	case it == nil || it.cas != lockedCAS:
@@ -699,6 +697,8 @@ func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	case cas == 0:
 		return nil, mcbp.StatusLocked
 	}
+	// The change will be stored with this CAS as its condition, which fails unless the CAS is the
+	// lock's.
 	it.cas = cas
 	return it, mcbp.StatusSuccess
 }

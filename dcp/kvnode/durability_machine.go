@@ -128,11 +128,11 @@ func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d
 // replica ends. If the replica gets a new stream, it sends its acknowledgement again.
 func (d *durability) removeCopy(name string) { delete(d.acks, name) }
 
-// recordSnapshot handles an incoming snapshot marker. It maintains d.backfilled, the seqno that the
-// copy must persist before it acknowledges more prepares. A disk snapshot sets that seqno to the
-// snapshot's end. Any other snapshot can only lower it, which happens if it ends before the last
-// disk snapshot would have.
+// recordSnapshot handles an incoming snapshot marker. After a disk snapshot, the copy must persist
+// up to the snapshot's end, d.backfilled, before it acknowledges more prepares.
 func (d *durability) recordSnapshot(m mcbp.SnapshotMarker) {
+	// If a later snapshot ends before d.backfilled, the disk snapshot was never completed, so wait
+	// for the lower seqno instead.
 	if m.Flags&mcbp.SnapshotDisk != 0 || m.End < d.backfilled {
 		d.backfilled = m.End
 	}
@@ -148,10 +148,6 @@ func (d *durability) recordProgress(complete, persisted uint64) {
 // raise advances highPrepared, the seqno that this copy can acknowledge. It moves past each queued
 // prepare that the copy has stored as required: in memory or on disk, depending on the durability
 // level.
-//
-// It can also move up to the newest write that is already committed or aborted, but only once the
-// copy has that write's whole snapshot. Until then, an earlier write may be missing: the snapshot
-// may have left out its prepare in favour of a newer version of the key, which hasn't arrived yet.
 func (d *durability) raise() {
 	if d.persisted < d.backfilled {
 		return
@@ -160,6 +156,9 @@ func (d *durability) raise() {
 	for ; at < len(d.queue) && d.has(d.queue[at]); at++ {
 		d.highPrepared = d.queue[at].seqno
 	}
+	// Also move up to the newest committed or aborted write, but only once its whole snapshot has
+	// arrived. A snapshot may replace an older prepare with a newer version of the key, so a
+	// partial snapshot may lack both.
 	if d.highCompleted <= d.complete && (at == len(d.queue) || d.queue[at].seqno > d.highCompleted) {
 		d.highPrepared = max(d.highPrepared, d.highCompleted)
 	}

@@ -29,8 +29,9 @@ const (
 // reclaimer holds the state with which an ephemeral bucket frees memory, by purging tombstones and
 // evicting documents; see [bucket.reclaim].
 type reclaimer struct {
-	// isUrgent makes the next call of [bucket.reclaim] free memory without waiting for the usual
-	// intervals. It is set when a write exceeds the high watermark, or when the quota is lowered.
+	// isUrgent makes the next call of [bucket.reclaim] purge and evict, even if neither is due yet.
+	// It is set when a write would take memory use above the high watermark, or when the quota is
+	// lowered.
 	isUrgent atomic.Bool
 	// isPurgerOff disables the purging of tombstones. Setting the bucket's purge age parameter to
 	// -1 sets the flag. As in real engines, setting the age to another value doesn't clear the flag

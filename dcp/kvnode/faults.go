@@ -56,8 +56,8 @@ type DiskKind uint8
 // The kinds of disk access. During warm-up, a node reads one vbucket at a time. It writes changes
 // in batches, and a batch survives a crash once it is written.
 //
-// A node without a disk makes no real accesses. It only reports a DiskWrite when it handles a
-// SEQNO_PERSISTENCE, so that a fault can still delay the answer.
+// A node without a disk still calls [Faults].Disk with a DiskWrite for each SEQNO_PERSISTENCE, so
+// that a test can delay the answer.
 const (
 	DiskRead DiskKind = iota
 	DiskWrite

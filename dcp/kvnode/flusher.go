@@ -457,9 +457,8 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	defer v.mu.Unlock()
 	v.handleRoleChanged()
 	// If the copy is active, the call above may have added collection events to bring it up to date
-	// with the bucket's manifest. Engine 8.0 starts a new checkpoint for each of those events, so
-	// make the open checkpoint start at the last one. The engine only does that for the first
-	// copies that it loads; this node does it for all.
+	// with the bucket's manifest. A real 8.0 engine may start a new checkpoint for each such event.
+	// Imitate that by starting the open checkpoint at the last event.
 	if v.high > h.High+1 {
 		v.checkpoint.beginAt(v.high)
 	}

@@ -41,13 +41,13 @@ type item struct {
 	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does
 	// neither.
 	//
-	// since is the seqno of the oldest prepare or abort marker that this version has replaced,
-	// directly or through later ones, or 0 if there is none. For example, if a key was prepared at
-	// seqno 5, aborted at 6, prepared at 7 and committed at 8, this field of the document is 5. A
-	// rollback uses this to detect that it would have to restore one of those items.
+	// The since field is the seqno that began the run of prepares and aborts leading up to this
+	// version, or 0 if there were none. If a key was prepared at seqno 5, aborted at 6, prepared at
+	// 7 and committed at 8, the value is 5. A rollback uses it to detect that it would have to
+	// restore a prepare or abort marker.
 	//
-	// A replica may never receive the replaced items, because a snapshot can leave them out. It
-	// then stores the lowest seqno that they could have had.
+	// On a replica, the value may be only a lower bound, because a snapshot can omit prepares and
+	// aborts.
 	prior, since uint64
 }
 
@@ -66,9 +66,9 @@ const (
 	gap
 )
 
-// follows records that the item replaces old, a prepare or abort marker of the same key. It sets
-// the item's since field to the seqno of old. If old has itself replaced earlier prepares or abort
-// markers, it uses the seqno of the earliest one instead.
+// follows notes that the item replaces a prepare or abort marker of the same key. It keeps the
+// seqno of the earliest replaced item, so that a rollback can tell whether it would have to restore
+// one.
 func (it *item) follows(old *item) {
 	it.since = old.seqno
 	if old.since != 0 {
@@ -112,11 +112,12 @@ func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 type itemLog struct {
 	blocks [][]byte
 	// index is a hash table that maps each document's key to its entry. It uses open addressing,
-	// and is at most seven eighths full. The field after it counts the occupied slots.
-	//
-	// Prepares and abort markers are rare, so they are kept in an ordinary map instead: marks.
+	// and is at most seven eighths full.
 	index []address
-	used  int
+	// used is the number of occupied slots in the index.
+	used int
+	// marks indexes the prepares and abort markers of durable writes. They are rare, so an ordinary
+	// map will do.
 	marks map[string]address
 	// written is the total size of all entries in the blocks, in bytes. gaps is the part of that
 	// which is dead space, because the entries have been replaced or removed.

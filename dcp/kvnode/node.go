@@ -631,12 +631,12 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	return b, nil
 }
 
-// reopen handles the creation of a bucket that already exists on disk. Its argument is the new,
-// empty bucket that the request describes. reopen opens the bucket of the same name on disk
-// instead, or returns nil if there is none.
+// reopen lets a request to create a bucket use the bucket's existing file. It returns nil if there
+// is no such file.
 //
-// The opened bucket keeps its stored number of vbuckets. It takes other settings from the new
-// bucket, including whether traffic is enabled.
+// The argument is an empty bucket with the requested settings. The reopened bucket takes its
+// settings from there, including whether traffic is enabled, but keeps its stored number of
+// vbuckets.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
 		return nil, nil

@@ -169,9 +169,8 @@ type persistence struct {
 	// fresh means that the next batch must first delete whatever the file holds for this vbucket.
 	// It is set for a new copy, and after a rollback to seqno 0.
 	fresh bool
-	// gone and settled list what the next batch must delete from disk, mostly because of a
-	// rollback. gone holds the keys of documents. settled holds the keys of prepares and abort
-	// markers.
+	// The next two fields list the keys that the next batch must delete from disk, mostly because
+	// of a rollback. The first is for documents, and the second for prepares and abort markers.
 	gone      []string
 	settled   []string
 	dropped   []uint32
@@ -186,9 +185,9 @@ func foundOnDisk(h header) persistence {
 	return persistence{persisted: h.High, captured: h.High, snapStart: h.SnapStart, snapEnd: h.SnapEnd}
 }
 
-// capture builds the next batch to write to disk. The caller supplies the copy's current header,
-// and the items that no earlier batch has included, oldest first. capture adds the pending
-// deletions, and records that everything up to the header's high seqno is now in a batch.
+// capture builds the next batch to write to disk. The batch contains the vbucket's [header], the
+// given items, and the deletions that rollbacks and dropped collections have left in p. The items
+// must be those that no earlier batch has included, oldest first.
 func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	b := batch{
 		vb: vb, fresh: p.fresh, empty: p.dropped, remove: p.gone, settle: p.settled, write: changes, header: h, rollbacks: p.rollbacks,
@@ -201,9 +200,8 @@ func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	return b
 }
 
-// recordCollectionDrop makes the next batch delete a dropped collection's items from disk. The
-// collection's settings are stored as a system event, under the key given as the second argument.
-// The batch deletes that event too.
+// recordCollectionDrop makes the next write to disk delete a dropped collection's items. The write
+// also deletes the system event with the given key, which holds the collection's settings.
 func (p *persistence) recordCollectionDrop(collection uint32, settings string) {
 	p.dropped, p.gone = append(p.dropped, collection), append(p.gone, settings)
 }

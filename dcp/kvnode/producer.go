@@ -227,9 +227,8 @@ func (p *producer) handle(f mcbp.Frame) error {
 	return nil
 }
 
-// streamRequest answers STREAM_REQ. No message of the new stream may overtake the answer. So the
-// stream starts out flagged as if it were already in the queue of streams to be served, which keeps
-// it from being added. It really joins the queue only after the answer is in the outbox.
+// streamRequest answers STREAM_REQ. No message of the new stream may overtake the answer, so the
+// stream can't join the send queue until the answer is in the outbox.
 func (p *producer) streamRequest(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := p.interceptReceived(vb, f); !proceed {
@@ -267,6 +266,7 @@ func (p *producer) streamRequest(f mcbp.Frame) error {
 		s.vb.removeStream(s)
 		s.end(act.Reason)
 	}
+	// A new stream starts with this flag set, which keeps notify from queueing it.
 	s.queued.Store(false)
 	s.notify()
 	return nil

@@ -227,9 +227,9 @@ func (c *conn) selectBucket(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// createBucket answers CREATE_BUCKET. The key is the name; the value is a module name, NUL, and
-// "key=value" pairs separated by semicolons. Unknown keys are accepted, as in engines 8.0; clients
-// cannot choose where the files are.
+// createBucket answers CREATE_BUCKET. The request's key is the bucket's name. Its value is a module
+// name, NUL, and "name=value" parameters separated by semicolons. Unknown parameters are accepted,
+// as in engine 8.0.
 func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	module, config, ok := strings.Cut(string(f.Value()), "\x00")
 	if !ok || module != "ep.so" || f.KeyLen() > maxBucketNameLen || !utf8.Valid(f.Key()) {
@@ -378,11 +378,9 @@ func onlyLen(info mcbp.FrameInfo, n int) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// actFor checks whether the logged-in user may send a request on behalf of the given user. The
-// cluster manager, recognised by a name that begins with "@", may name anyone; the request is then
-// handled as if it had named no one. Other users may only name themselves.
-//
-// A name that begins with "^" refers to a user in an external directory.
+// actFor checks whether the logged-in user may send a request on behalf of the given user. Ordinary
+// users may only name themselves. The cluster manager, whose name begins with "@", may name anyone,
+// but the request still runs with the manager's own privileges.
 func (c *conn) actFor(user string) mcbp.Status {
 	own := cmp.Or(c.user, c.node.opts.User)
 	switch {
@@ -391,6 +389,7 @@ func (c *conn) actFor(user string) mcbp.Status {
 	case own == "" || own[0] == '@' || user == own:
 		return mcbp.StatusSuccess
 	case user[0] == '^':
+		// The prefix "^" marks a user in an external directory.
 		return mcbp.StatusNotSupported
 	}
 	return mcbp.StatusNoAccess

@@ -181,9 +181,10 @@ func (p *subdocPath) has(f mcbp.SubdocPathFlags) bool { return p.flags&f != 0 }
 type subdocRule struct {
 	flags         mcbp.SubdocPathFlags
 	documentFlags mcbp.SubdocFlags
-	// changes means that the command is a mutation rather than a lookup. One request can't contain
-	// both kinds. If the value field is set, the command requires a value; otherwise it must not
-	// have one.
+	// These flags describe the command:
+	//   - changes: it is a mutation rather than a lookup. One request can't contain both kinds.
+	//   - value: it requires a value. Without this flag, a value is forbidden.
+	//   - pathMayBeEmpty: it accepts an empty path.
 	changes, value, pathMayBeEmpty bool
 }
 
@@ -596,9 +597,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		// While traffic is disabled, the bucket allows plain deletions but no other changes. Real
-		// engines treat a sub-document request as a plain deletion only if both of these hold: the
-		// document had extended attributes, and the request deletes it without leaving any.
+		// While traffic is disabled, the bucket allows deletions but no other changes. As in real
+		// engines, a sub-document request only qualifies if it deletes a document that has extended
+		// attributes, and keeps none of those attributes.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
 		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)

@@ -221,8 +221,8 @@ func (it *item) abortAt(seqno uint64) *item {
 func (v *vbucket) progress() {
 	complete, persisted := v.high, v.persistedSeqno()
 	if v.state != mcbp.VBucketActive {
-		// A copy that isn't active measures its progress in whole snapshots, because after a crash
-		// it can only rely on a prepare if the prepare's whole snapshot is on disk.
+		// For durable writes, a copy that isn't active only counts whole snapshots as received or
+		// persisted. After a crash, it can't rely on a prepare from a partly written snapshot.
 		persisted, _ = v.persistedSnapshot()
 		complete, _ = v.snapshot()
 		if v.high >= v.snapEnd {
@@ -305,9 +305,9 @@ func (n *Node) expireSyncWrites() {
 	}
 }
 
-// findVisible recomputes v.visible: the seqno of the newest document or deletion, ignoring prepares
-// and aborts. If the copy has no item at its high seqno, it can't tell what kind of change that
-// was, and returns the high seqno. The caller holds mu.
+// findVisible returns the seqno of the newest document or deletion, ignoring prepares and aborts.
+// If no item is stored at the high seqno, the kind of that change is unknown, so the result is the
+// high seqno. The caller holds mu.
 func (v *vbucket) findVisible() uint64 {
 	if v.items.newest() < v.high {
 		return v.high

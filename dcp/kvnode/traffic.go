@@ -21,11 +21,11 @@ func (b *bucket) isDegraded() bool { return !b.traffic.Load() }
 func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
 
 // keepsFile reports whether a forced DELETE_BUCKET should only unload the bucket, and leave its
-// file on disk. Real engines always leave the files, but this node normally deletes the file.
+// file on disk.
 //
-// The exception is a bucket whose warm-up failed to write its vbuckets' states to disk. Such a
-// bucket refuses ENABLE_TRAFFIC until it has been unloaded and loaded again, so its file must
-// survive the DELETE_BUCKET.
+// The file is kept if the bucket couldn't write its vbucket states to disk during warm-up. Such a
+// bucket refuses ENABLE_TRAFFIC until it has been unloaded and loaded again, so the file must
+// survive.
 func (b *bucket) keepsFile() bool {
 	for range b.copies() {
 		return b.refusesAdmission()
@@ -36,10 +36,9 @@ func (b *bucket) keepsFile() bool {
 // shutsOut reports whether the bucket must refuse op until a manager enables its traffic. Only
 // commands on documents are refused.
 //
-// This concerns a bucket that was created standalone and later taken over by a cluster manager.
+// This concerns a bucket that was created without a cluster manager and later taken over by one.
 // After a restart, the node loads such a bucket by itself. But its vbuckets may have moved to other
-// nodes in the meantime, so it must not serve clients yet. A real engine needs no such check,
-// because it has no buckets until a manager creates them.
+// nodes in the meantime, so it must not serve clients yet.
 func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
 		return false

@@ -37,10 +37,9 @@ type vbucket struct {
 	// which the last complete snapshot ended. The current snapshot is complete once high reaches
 	// snapEnd.
 	snapStart, snapEnd uint64
-	// promotedAt is the copy's high seqno at the moment when it became active, and promotedFrom is
-	// the end of its last complete snapshot at that moment. They reproduce a detail of real
-	// engines: until the new active's first change, its header on disk still records promotedFrom
-	// as the start of the current snapshot.
+	// These fields describe the moment when the copy became active: promotedAt is its high seqno at
+	// the time, and promotedFrom is how far it was complete. As long as the high seqno equals
+	// promotedAt, the [header] stores promotedFrom as the snapshot start, as real engines do.
 	promotedFrom, promotedAt uint64
 	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
 	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the

@@ -232,9 +232,9 @@ func (b *bucket) loadOne(w *warmup, id uint16) bool {
 	return true
 }
 
-// damage is called when a vbucket can't be read. It returns the record to put into that copy's
-// header: the cause of the error, and the name under which the damaged file will be kept. The first
-// call chooses that name.
+// damage is called when a vbucket can't be read. It returns a record for the vbucket's [header],
+// with the cause and the name under which the damaged file will be kept. All vbuckets of a bucket
+// share one file, so every call returns the same name.
 func (w *warmup) damage(err error) *damage {
 	w.mu.Lock()
 	defer w.mu.Unlock()

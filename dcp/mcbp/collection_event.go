@@ -14,9 +14,10 @@ type CreatedCollection struct {
 	HasMaxTTL bool
 
 	// slots is the event's FlatBuffers vtable without its header. For each field, it has the
-	// field's offset in the table, or 0 if the field has its default value. nonZero is the offset
-	// of a non-zero byte in the collection ID, which Exempt reuses as a boolean true.
-	slots   []byte
+	// field's offset in the table, or 0 if the field has its default value.
+	slots []byte
+	// nonZero is the offset of a non-zero byte in the table. The frame can't grow, so
+	// [CreatedCollection.Exempt] sets a boolean field to true by pointing it at this byte.
 	nonZero uint16
 }
 

@@ -132,9 +132,9 @@ func (o *outlet) take(ctx context.Context) error {
 	}
 }
 
-// takeWatched acquires the write lock like take, but fails with [ErrStalled] if the socket accepts
-// no bytes for the whole stall timeout. Injected frames need this check. The lock's holder may be
-// in the middle of a frame, waiting to read the rest, and then no write deadline would expire.
+// takeWatched acquires the write lock like take, but fails with [ErrStalled] if nothing is written
+// to the socket for the whole stall timeout. Write deadlines don't cover this wait, because the
+// lock's holder may be blocked on reading the rest of a frame from the other socket.
 func (o *outlet) takeWatched(ctx context.Context) error {
 	select {
 	case o.writeLock <- struct{}{}:
@@ -253,14 +253,9 @@ func (o *outlet) begin() stallWatch {
 }
 
 // arm sets the deadline for the next write. The deadline is much shorter than the stall timeout, so
-// that a blocked write returns regularly and judge can see whether the socket has accepted any
-// bytes.
+// that a blocked write returns regularly and [stallWatch.judge] can check for progress.
 //
-// A TLS connection is unusable after a write timeout. If we write to one directly, each record
-// therefore gets the whole stall timeout.
-//
-// Setting a deadline is costly, so arm keeps the current one while enough of it remains: half, for
-// a short deadline.
+// Setting a deadline is costly, so arm keeps the current one while enough time remains.
 func (w *stallWatch) arm() error {
 	o := w.o
 	span := o.stall / 8
@@ -270,6 +265,7 @@ func (w *stallWatch) arm() error {
 	case o.records && left >= o.stall:
 		return nil
 	case o.records:
+		// A TLS connection is unusable after a write timeout, so allow the whole stall timeout.
 		o.deadline = limit.Add(span)
 	case left >= span/2 && !o.deadline.After(limit):
 		return nil

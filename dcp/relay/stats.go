@@ -180,9 +180,9 @@ type Confirmed struct {
 
 var errSealed = errors.New("the consumer's acknowledgements are no longer forwarded")
 
-// note records the seqno that a frame from the consumer acknowledges. It must be called before the
-// frame is forwarded. It returns false after [Confirmed.Seal], and the frame must then not be
-// forwarded.
+// note saves the seqno that a frame from the consumer acknowledges, and reports whether the frame
+// may be forwarded. It returns false once [Confirmed.Seal] has been called, because Seal's result
+// must cover every acknowledgement that reaches a producer.
 func (c *Confirmed) note(f mcbp.Frame) bool {
 	c.raise(f.VBucket(), confirmedBy(f))
 	return !c.sealed.Load() // checked last: either Seal has seen the seqno, or the frame is not forwarded

@@ -50,17 +50,15 @@ func recordSocketOf(conn net.Conn) *recordSocket {
 }
 
 // decrypt reads decrypted data into p. It waits for one TLS record, and then adds as much as fits
-// of the records that have already arrived.
-//
-// To save system calls, it reads encrypted data into a read-ahead buffer from the pool. The last
-// argument is the size class of the caller's buffer, which only grows when a read fills it. The
-// read-ahead buffer is therefore one class larger, up to tlsBatch. If the caller's buffer is the
-// smallest, there is no read-ahead: the connection may then stay idle indefinitely, and would tie
-// up the memory.
+// of the records that have already arrived. The class argument is the index in [bufferSizes] of the
+// caller's buffer.
 func (s *recordSocket) decrypt(secure net.Conn, p []byte, class int) (n int, err error) {
 	if s.failure != nil {
 		return 0, s.failure
 	}
+	// Read ahead to save system calls. The caller's buffer only grows when a read fills it, so read
+	// ahead by one size more, or it would never fill. Skip this for the smallest size: the
+	// connection may be idle, and would tie up the memory.
 	s.class = 0
 	if class > 0 {
 		s.class = min(class+1, classFor(tlsBatch))
@@ -103,9 +101,9 @@ func (s *recordSocket) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// hold switches the socket to batched writing. From then on, Write only collects the TLS records,
-// and encrypt returns them. The caller must send them itself, on the underlying socket that hold
-// returns.
+// hold switches the socket to batched writing, and returns the underlying connection. From then on,
+// Write only collects TLS records. The caller must get them from [recordSocket.encrypt], and write
+// them to the returned connection.
 func (s *recordSocket) hold() net.Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()

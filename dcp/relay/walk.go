@@ -328,19 +328,18 @@ func (w *walk) stream(ctx context.Context, missing int) error {
 	return w.moveLongFrames(missing)
 }
 
-// streamNext waits for the next frame after a long one, and tries to keep it out of the buffer in
-// case it is long too. The buffer must be empty. streamNext peeks at the header, and returns how
-// many bytes the caller may read into the buffer:
+// streamNext peeks at the frame that follows a long one. If that frame is long too, streamNext
+// forwards it directly, which saves copying it into the buffer. The buffer must be empty.
 //
-//   - 0 if the frame is long. streamNext has then forwarded it.
-//   - MaxBuffer if the frame is short or needs special handling.
-//   - The length of a header if peeking failed, because the body may yet turn out to be long.
+// The result is how many bytes the caller may read into the buffer, or 0 if the frame has been
+// forwarded.
 func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	h, err := d.splicer.await()
 	switch {
 	case err != nil:
 		return 0, err
 	case h == nil:
+		// Peeking failed. Read only the header, in case the frame is long.
 		return mcbp.HeaderLen, nil
 	}
 	w := d.pass()
@@ -354,9 +353,9 @@ func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	return 0, w.moveLongFrames(0)
 }
 
-// runLength is the number of bytes up to which consecutive long frames are combined into one
-// transfer, if they have already arrived. Larger transfers make fewer and fuller packets. The value
-// is the size of the splice pipe.
+// runLength is the size, in bytes, at which [walk.extend] stops adding frames to a single splice.
+// Larger splices make fewer and fuller packets. The value is the capacity of the pipe that the data
+// passes through.
 const runLength = 1 << 20
 
 // moveLongFrames forwards the remaining bytes of the current frame as they arrive, and then any

@@ -303,9 +303,9 @@ type Configuration struct {
 	// Expiring contains a message for each certificate that has expired, or will expire
 	// within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
-	// Certificates describes the expiring certificates in structured form. It begins with this
-	// manager's own, which are those in Expiring. The expiring certificates of the standbys and of
-	// etcd's members follow. Since 1.3.
+	// Certificates gives the details of each certificate that has expired, or will expire within
+	// two weeks. This manager's own certificates come first, followed by those of the standbys and
+	// of etcd's members. Since 1.3.
 	Certificates []ManagerCertificate `json:"certificates,omitempty"`
 	// Restart lists the keys that have changed since the manager was started, and only take effect
 	// when it restarts.
@@ -410,9 +410,7 @@ type Problem struct {
 	// Unsafe is set if a failover was refused because it could lose data. It lists all the vbuckets
 	// at risk, whereas the message in Text may list only the first few.
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
-	// Obstacle says why the manager isn't the leader, and is only set if Code is CodeNotLeader.
-	// Managers older than release 1.3 don't send this field; the Go client then infers it from the
-	// message in Text.
+	// Leader is the URL of the leading manager, if the standby that refused the request knows it.
 	Leader string `json:"leader,omitempty"`
 	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader. Managers older
 	// than 1.3 don't send it, so the Go client derives it from their Text.

@@ -128,9 +128,8 @@ type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
 	Nodes []string
-	// Exists says what the standalone buckets conflict with. If it is true, they conflict with a
-	// bucket of the same name that the cluster already has on other nodes. If it is false, they
-	// conflict with each other.
+	// Exists is true if the cluster already has a bucket of this name on other nodes. If it is
+	// false, the conflict is only among the listed nodes.
 	Exists bool
 }
 

@@ -193,11 +193,9 @@ type Limits struct {
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
-	// Apply is how long a node may take for one phase of a repair. Default 5 min.
-	//
-	// The default works differently for the phase that backs up diverged copies, whose changes
-	// exist on no other copy. If Apply is zero, that backup may take any time, and only times out
-	// after 5 min without progress. If you set Apply, it limits the backup's total time.
+	// Apply is how long a node may take for one phase of a repair. If it is zero, the limit is 5
+	// min, with one exception: the backup of diverged copies may take any time, as long as it makes
+	// progress every 5 min.
 	Apply time.Duration
 	// Ready is how long a node may take to create a bucket and load it. By default there is no
 	// overall limit, and the wait only times out after 60 s without progress.
@@ -247,9 +245,10 @@ type Compaction struct {
 // node, which offers this port and holds no data.
 type Management struct {
 	// Listen is the host:port to listen on. If it is empty, the manager picks a free port on
-	// 127.0.0.1, and prefers the port that it used last time. Clients on other machines can't reach
-	// that address. They can still use a bucket, but they can't wait for the whole cluster to be
-	// ready.
+	// 127.0.0.1, and prefers the port that it used last time.
+	//
+	// Clients on other machines can't reach 127.0.0.1. They can still use a bucket, but an SDK's
+	// Cluster.WaitUntilReady needs the management port, and times out.
 	Listen string
 	// Advertise is the host:port that clients are given, if it differs from Listen. It is required
 	// if Listen is a wildcard address.
@@ -307,9 +306,9 @@ type MoveLimits struct {
 	State time.Duration
 	// Stream is the timeout for opening or closing a DCP stream. Default 11 min.
 	//
-	// This is only a backstop, because the replication that owns the stream has stricter timeouts
-	// of its own. The backstop is needed if the replication's response is lost, or if the producer
-	// stays short of memory.
+	// This is only a backstop, because each attempt has stricter timeouts of its own. It applies if
+	// the replication's response is lost, or if a move keeps retrying because the producer refuses
+	// the stream for lack of memory.
 	Stream time.Duration
 	// Missing is how long the DCP producer may keep reporting that a move's connection or stream
 	// doesn't exist, before the move fails. Such a report is normal for a moment after connecting.

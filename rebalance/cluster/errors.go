@@ -255,8 +255,8 @@ type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
 	Status string
-	// Waited is how long the move kept polling in the hope of a usable status. It is 0 if the
-	// status wasn't one that clears up by itself, so that the move failed at once.
+	// Waited is how long the move kept polling the producer for an estimate. It is 0 if Status
+	// isn't a temporary condition, in which case the move failed at once.
 	Waited time.Duration
 }
 
@@ -390,10 +390,8 @@ func Causes(err error) []string {
 // coversCauses reports whether err's message already sums up all the errors that it wraps, so that
 // they needn't be listed separately. The second argument is the error that err wraps directly.
 //
-// An ordinary wrapper's message ends with the message of the error that it wraps. A summary instead
-// rewords the layers in between, and only ends with the message of the innermost error. For
-// example, "connection refused" is a single cause to a reader, however many layers the standard
-// library wraps it in.
+// Such a message rewords the intermediate errors, but still ends with the innermost one. For
+// example, "can't connect: connection refused" covers "dial tcp: connect: connection refused".
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false

@@ -146,9 +146,9 @@ func (h Hold) handleSent(t *tap, f *Fault, of *observedFrame) error {
 	return t.pass(of)
 }
 
-// hold implements the wait of a [Hold]. It blocks until the total number of frames that have
-// matched the Hold's Until field reaches the given count. It returns early if the timeout expires,
-// the rule is removed, or done is closed.
+// hold implements the wait of a [Hold]. It blocks until the given number of frames have matched
+// [Hold].Until, counting from when f was added to the script. It returns early if the timeout
+// expires, f is removed, or done is closed.
 func (f *Fault) hold(frames int, atMost time.Duration, done <-chan struct{}) {
 	timer := time.NewTimer(cmp.Or(atMost, defaultHold))
 	defer timer.Stop()

@@ -36,12 +36,13 @@ type Record struct {
 	// At is the time just before the fault took effect: before the node sent the faulty frame,
 	// ignored the ADD_STREAM, or closed the socket. It includes a monotonic clock reading.
 	At time.Time
-	// AddOpaque is the opaque of the affected ADD_STREAM. Requested means that the consumer had got
-	// as far as sending a STREAM_REQ. Only then is StreamOpaque valid: it is the opaque of that
-	// request or, for [StaleStreamEnd], of the earlier stream whose STREAM_END was delayed.
-	AddOpaque    mcbp.Opaque
+	// AddOpaque is the opaque of the ADD_STREAM that the fault hit.
+	AddOpaque mcbp.Opaque
+	// StreamOpaque is the opaque of the consumer's STREAM_REQ. For [StaleStreamEnd], it is the
+	// opaque of the delayed STREAM_END instead. It is only valid if Requested is true.
 	StreamOpaque mcbp.Opaque
-	Requested    bool
+	// Requested means that the consumer had got as far as sending a STREAM_REQ.
+	Requested bool
 	// MadeUp is the opaque of the fake answer, for [UnknownOpaque].
 	MadeUp mcbp.Opaque
 }
@@ -309,14 +310,15 @@ func (i *interceptor) Sending(c kvnode.Connection, vb uint16, f mcbp.Frame) kvno
 }
 
 // handleOpened is called when a DCP connection is opened. It records this node as the producer or
-// consumer of the replication l. If the plan had chosen one of that replication's streams for its
-// fault, that stream is gone now, so the plan waits for another ADD_STREAM.
+// consumer of the replication l.
 func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	p := i.plan
 	if p.nodes[l] == nil {
 		p.nodes[l] = &ends{}
 	}
 	p.nodes[l][role] = i.node
+	// The new connection replaces the old one and its streams. If the fault was aimed at one of
+	// those streams, wait for another ADD_STREAM.
 	if p.target != nil && p.target.stream.link == l {
 		p.target = nil
 	}
@@ -489,8 +491,8 @@ func newStaleEnds() staleEnds {
 	return staleEnds{opaques: map[stream]mcbp.Opaque{}, kept: map[stream]mcbp.Opaque{}, due: map[dueEnd]struct{}{}}
 }
 
-// handleClosed records that the consumer has closed the stream s. The producer's STREAM_END for it
-// will be dropped, and a substitute sent when the vbucket is next requested.
+// handleClosed records that the consumer has closed the stream s, so that [staleEnds] delays the
+// stream's STREAM_END.
 func (e *staleEnds) handleClosed(s stream) {
 	if opaque, ok := e.opaques[s]; ok {
 		e.kept[s] = opaque
@@ -515,8 +517,7 @@ func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.Stream
 }
 
 // ending is called when the producer is about to send a STREAM_END. It reports whether to drop the
-// frame, which is the case if the stream gets a delayed STREAM_END instead. The delayed one may
-// already have been sent.
+// frame, because [staleEnds.handleRequest] supplies a substitute for it.
 func (e *staleEnds) ending(s stream, opaque mcbp.Opaque) bool {
 	_, due := e.due[dueEnd{s, opaque}]
 	delete(e.due, dueEnd{s, opaque})

@@ -60,16 +60,15 @@ type Fault struct {
 	// removed is closed by Remove.
 	removed chan struct{}
 
-	// The script's mu guards the fields below.
-	//   - struck counts how many times the fault has fired.
-	//   - passed is for a [Hold], and counts the frames that have matched its Until field.
-	//   - changed wakes the goroutines that wait for these counts. It is closed and replaced
-	//     whenever either count grows.
-	random  *rand.Rand
-	seen    int
-	struck  int
-	passed  int
-	gone    bool
+	// script.mu guards the fields below.
+	random *rand.Rand
+	seen   int
+	// struck counts how many times the fault has fired.
+	struck int
+	// passed counts the frames that have matched [Hold].Until, if the rule's action is a Hold.
+	passed int
+	gone   bool
+	// changed is closed and replaced whenever one of those two counts grows.
 	changed chan struct{}
 	// undo holds the functions that [Fault.Remove] calls to resume the nodes that this rule has
 	// paused. It is keyed by node name.

@@ -158,8 +158,8 @@ func (t *tap) observe(table *table, way Direction, f mcbp.Frame) *observedFrame 
 // pass forwards the observed frame unchanged.
 func (t *tap) pass(of *observedFrame) error { return t.passAs(of, of.frame) }
 
-// passAs lets the observed frame continue on its way, but with f as its content. The node handles
-// an incoming frame, and an outgoing frame is written to the socket.
+// passAs lets the observed frame continue on its way, but with f as its content. If the frame is
+// incoming, the node handles it. Otherwise it is written to the socket.
 func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	var err error
 	if of.way == Received {
@@ -317,8 +317,8 @@ func (f *Fault) matches(of *observedFrame) bool {
 	return true
 }
 
-// notifyPassed is called after a frame has been handled or sent. Each [Hold] rule whose Until field
-// matches the frame counts it, which may release a frame that the rule is blocking.
+// notifyPassed is called after a frame has been handled or sent. It notifies each [Hold] that is
+// waiting for such a frame.
 func (t *table) notifyPassed(of *observedFrame) {
 	for _, f := range t.faults {
 		hold, ok := f.rule.Do.(Hold)
@@ -374,9 +374,8 @@ const (
 
 // frameHistory is the state from earlier frames that is needed to match the next one.
 type frameHistory struct {
-	// filters means that outgoing frames must be checked, because an earlier fault may require them
-	// to be suppressed. [NoAnswer] suppresses the answer to a request, and [EndStream] the
-	// remaining messages of a stream.
+	// The filters flag is set if outgoing frames may have to be suppressed. [NoAnswer] suppresses
+	// the answer to a request, and [EndStream] the remaining messages of a stream.
 	filters atomic.Bool
 
 	mu sync.Mutex

@@ -36,9 +36,10 @@ const (
 	headerKey   = "header"
 	manifestKey = "manifest"
 	// oldCleanKey is where releases that predate [State] record a clean shutdown. Writing a State
-	// deletes the key, so its presence means that an old release has used the file since. Old
-	// releases don't update State, so its list of vbuckets may then be outdated. They don't read
-	// State either, and so take a newer release's clean shutdown for an unclean one.
+	// deletes the key. If the key is present, an old release was therefore the last to use the
+	// file, and the stored State may be outdated.
+	//
+	// Old releases ignore State, so they treat every shutdown of a newer release as unclean.
 	oldCleanKey = "clean"
 )
 
@@ -280,7 +281,8 @@ type Change struct {
 	// encoded collection id, which is the prefix of all its keys.
 	Empty []string
 	// Remove lists the documents to delete. Settle lists the keys whose prepare or abort marker
-	// must be deleted; writing a document also settles its key.
+	// must be deleted. A document in Write deletes the prepare or abort marker of its key
+	// automatically.
 	Remove, Settle []string
 	Write          iter.Seq[Item]
 	// Header is stored as JSON.

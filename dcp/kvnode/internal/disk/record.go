@@ -55,7 +55,7 @@ func Unseal(key string, b []byte) ([]byte, error) {
 	return b[Prefix:], nil
 }
 
-// encodeJSON encodes a small value as a sealed JSON record.
+// encodeJSON encodes a small value as a JSON record with a checksum.
 func encodeJSON(key string, v any) ([]byte, error) {
 	content, err := json.Marshal(v)
 	if err != nil {

@@ -61,7 +61,7 @@ func (f *File) syncDirectory() error {
 const minUnused = 1 << 20
 
 // Unused returns the file's unused space in bytes, or 0 if there is too little to justify a
-// compaction, given that future documents will need space too.
+// compaction. Some unused space is harmless, because later writes reuse it.
 func (f *File) Unused() uint64 {
 	if bytes, size := f.Pages(); bytes >= max(minUnused, size/2) {
 		return bytes

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxSteps is the length of the longest path.
+	// maxSteps is the maximum number of object keys and array indexes in a sub-document path.
 	maxSteps = 31
 	// maxLevels is the maximum nesting depth of a document. The outermost value has depth 1.
 	maxLevels = 32
@@ -22,7 +22,7 @@ type step struct {
 	inArray bool
 }
 
-// lastIndex is the index of an array's last element, -1 in paths.
+// lastIndex is the special array index that selects the last element, as in the path "list[-1]".
 const lastIndex = -1
 
 // container returns '[' if the step is an array index, and '{' if it is an object key.
