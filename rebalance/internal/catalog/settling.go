@@ -22,22 +22,14 @@ import (
 
 // A store may apply a write although the call fails, for example because the call's context ends
 // during the commit. But the rest of the manager takes an error to mean that nothing was written.
-// This file makes that assumption true. To settle a failed write means to make sure that it has no
-// effect, now or later.
+// This file makes that assumption true, in two ways:
 //
-//   - Reads don't see a write unless it has succeeded. Until then they get the old value, without
-//     waiting.
-//   - A write with an unknown outcome is settled before any other write is sent. To settle it, the
-//     old value is written again, on condition that the key still has the revision that was just
-//     read. If the failed write was applied, that undoes it. If it arrives later, the key has a new
-//     revision by then, so the store refuses it.
-//   - The old value can't be written again if the key had no value, or if the store is full. In
-//     those cases, a conditional write is sent that is sure to be refused. Its answer shows that
-//     the store has processed the earlier writes. The key is then checked regularly, in case the
-//     failed write still appears.
+//   - Reads return a key's old value, without waiting, until a write to the key has succeeded.
+//   - A write with an unknown outcome is settled before any other write is sent. To settle a write
+//     means to make sure that it has no effect, now or later: see [settlingStore.settleKey].
 //
-// The failed write could also be settled by repeating it until it succeeds. But that would carry
-// out a command long after it was reported as failed.
+// The alternative would be to repeat a failed write until it succeeds. But that would carry out a
+// command long after it was reported as failed.
 //
 // If the manager dies before it has settled a failed write, the key may have the old or the new
 // value, just as if the manager had died during the write.
@@ -58,9 +50,8 @@ type SettlingStore interface {
 
 const (
 	settleInterval = time.Second
-	// lateWriteLimit is how long we keep checking whether the store has belatedly applied a failed
-	// write that would create a key. For an existing key, rewriting the old value rules that out,
-	// but a new key has no value to rewrite.
+	// lateWriteLimit is how long we keep checking for a key after the write to create it has
+	// failed. The store may still apply that write late, in which case we have to delete the key.
 	lateWriteLimit = 5 * time.Minute
 	// maxFailedValues bounds the values that are remembered for a key whose writes keep failing.
 	maxFailedValues = 8
@@ -120,11 +111,11 @@ type settlingStore struct {
 // by an entry with a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values lists what the writes have tried to store. Any of these values may yet replace the
-	// key's old value in the store. The list is emptied once that has become impossible.
+	// values holds the new values of the running and failed writes. The store may apply a write
+	// even after the call has failed, so a value stays listed until that is no longer possible.
 	values [][]byte
-	// restored is the key's revision after its old value was written again in order to undo a
-	// failed write. It is 0 if that hasn't happened.
+	// restored is the revision at which we wrote the key's old value back, in case the store had
+	// applied a write despite returning an error. It is 0 if we haven't done so.
 	restored uint64
 	// flushed is when we learned that the store had finished processing the failed writes, or zero
 	// if we don't know that yet. We learn it when the store answers a request that was sent after
@@ -213,8 +204,8 @@ func (s *settlingStore) allVisible(prefix string, entries []store.Entry) []store
 	return slices.DeleteFunc(entries, func(e store.Entry) bool { return e.Revision == 0 })
 }
 
-// Watch delays each change until the write that caused it has returned, because reads don't see the
-// change before then.
+// Watch delays each change until the write that caused it has returned. [settlingStore.Get] hides
+// writes that are in progress, so a watcher that was told earlier would still read the old value.
 func (s *settlingStore) Watch(ctx context.Context, prefix string) (<-chan store.Change, error) {
 	changes, err := s.guardedStore.Watch(ctx, prefix)
 	if err != nil {
@@ -332,8 +323,8 @@ func (s *settlingStore) Settle(ctx context.Context) error {
 	return nil
 }
 
-// settleKey makes sure that the failed writes to a key have no effect, usually by writing the key's
-// old value again. The caller must hold the key's lock.
+// settleKey makes sure that the failed writes to a key have no effect, even if the store has
+// applied them or receives them late. The caller must hold the key's lock.
 func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 	a := s.failure(key)
 	if len(a.values) == 0 {
@@ -353,6 +344,8 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 			s.finish(a, 0)
 			return nil
 		case changed || found.Revision != 0:
+			// Write the old value again. That undoes a failed write that was applied. It also gives
+			// the key a new revision, so the store refuses a failed write that arrives later.
 			revision, err := s.put(ctx, key, a.before.Value, found.Revision)
 			if isMismatch(err) {
 				continue
@@ -369,6 +362,9 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 		if !a.flushed.IsZero() {
 			return nil
 		}
+		// The old value couldn't be written again, because there is none or the store is full. Send
+		// a deletion with an impossible revision, whose refusal shows that the store has processed
+		// the earlier requests. As a precaution, later calls keep checking the key.
 		if err := s.guardedStore.Delete(ctx, key, math.MaxInt64); err != nil && !isMismatch(err) {
 			return err
 		}
@@ -379,8 +375,9 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 	}
 }
 
-// finish records that a key's failed writes can no longer take effect. The second argument is the
-// revision of the write that has put the key's old value back, or 0 if there was no such write.
+// finish records that a key's failed writes need no more attention, because they were undone or
+// will never be applied. If the key's old value was written back, the caller passes the revision of
+// that write, and otherwise 0.
 func (s *settlingStore) finish(a attempt, restored uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -23,13 +23,13 @@ func (h *Healing) StoppedAt(node string) time.Time {
 	return time.Time{}
 }
 
-// SetStop adds or replaces a node's clean stop.
+// SetStop records a [CleanStop] for a node, replacing any earlier one.
 func (h *Healing) SetStop(node string, at time.Time) {
 	h.EndStop(node)
 	h.Stops = append(h.Stops, CleanStop{node, at.UTC().Round(0)})
 }
 
-// EndStop removes a node's clean stop, if any.
+// EndStop removes a node's [CleanStop] record, if any.
 func (h *Healing) EndStop(node string) {
 	h.Stops = slices.DeleteFunc(slices.Clone(h.Stops), func(s CleanStop) bool { return s.Node == node })
 }
@@ -40,7 +40,8 @@ func (h *Healing) AddDeclined(node string, at time.Time, why string) {
 	i := h.Begin([]string{node})
 	h.Incidents[i].Planned, h.Incidents[i].Refused = true, cluster.RefusedOther
 	h.AddStep(i, at, why)
-	// If the previous incident still needs an operator's action, it has to stay last in the list.
+	// Only the last incident is checked for being resolved. So if the previous incident still needs
+	// an operator's action, move it back to the end of the list.
 	if i > 0 && h.Incidents[i-1].ToDo != "" {
 		h.Incidents[i-1], h.Incidents[i] = h.Incidents[i], h.Incidents[i-1]
 	}

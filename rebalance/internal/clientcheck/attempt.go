@@ -85,9 +85,9 @@ func (o *Options) encrypt(ctx context.Context, conn net.Conn, port Port) (net.Co
 	if own.ServerName != "" && !port.IsManagement {
 		host = own.ServerName // the port may choose its certificate by this name
 	}
-	// judgeChain verifies the certificates after the handshake, because the handshake's own errors
-	// don't distinguish an expired issuer from an unknown one. Skipping the verification here is
-	// safe, because nothing secret is sent.
+	// Skip verification during the handshake, whose errors don't distinguish an expired issuer from
+	// an unknown one. This is safe, because we send nothing secret. The certificates are verified
+	// afterwards, by judgeChain.
 	client := tls.Client(conn, &tls.Config{
 		InsecureSkipVerify: true, ServerName: host, Certificates: own.Certificates, GetClientCertificate: own.GetClientCertificate,
 	})
@@ -148,14 +148,14 @@ func failedExchange(ctx context.Context, err error) result {
 	return result{failure: cluster.ProblemConnection, reason: printable.Line(err.Error())}
 }
 
-// isAboutClientCertificate reports whether a server's TLS alert refuses the client's certificate,
-// or complains that there is none. Such an alert says nothing about applications, because they have
-// their own certificates. The alert is compared as text, because crypto/tls doesn't expose the code
-// of an alert that it has received.
+// isAboutClientCertificate reports whether a server's TLS alert complains of a bad or missing
+// client certificate. Such an alert concerns only the manager's test connection: applications have
+// their own certificates, and may still be able to connect.
 func isAboutClientCertificate(alert error) bool {
 	const badCertificate, unknownCA, certificateRequired = 42, 48, 116
 	for code := range tls.AlertError(certificateRequired + 1) {
 		isListed := (badCertificate <= code && code <= unknownCA) || code == certificateRequired
+		// Compare the text, because crypto/tls doesn't expose the code of a received alert.
 		if isListed && alert.Error() == code.Error() {
 			return true
 		}

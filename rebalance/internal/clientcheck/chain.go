@@ -39,14 +39,12 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	first := certchain.FirstToExpire(chains)
 	r := result{first: certificate{name(first.Subject), first.NotAfter, certchain.Fingerprint(first)}}
 
-	// We check the certificate against the manager's CAs, but clients may trust others. That is
-	// possible if the manager has no CAs configured. It is also possible on the management port,
-	// because the configured CAs are only those of the engines' certificates. In both cases, an
-	// issuer that we don't know doesn't prove that clients would fail.
+	// An issuer that we don't know may still be one that clients trust. That is plausible if no CAs
+	// are configured, or if this is the management port, because the configured CAs are meant for
+	// the engines' ports.
 	mayLackCA := own.RootCAs == nil || port.IsManagement
-	// If the manager may lack the right CA, an expired intermediate certificate doesn't prove that
-	// clients would fail either. It may be a cross-certificate, which clients skip because they
-	// trust a newer root.
+	// Clients that trust a newer root than we do can skip an expired cross-certificate. So if we
+	// may lack their root, an expired intermediate certificate doesn't prove that they would fail.
 	maySkipIssuer := mayLackCA && !isTrusted && !now.After(leaf.NotAfter)
 	hasExpired := now.After(r.first.expires)
 	wrongName := checkName(leaf, port.Addr, own.ServerName)

@@ -23,24 +23,24 @@ import (
 const (
 	// interval is the usual time between two attempts on one port.
 	interval = 30 * time.Second
-	// shortInterval is the time until the next attempt if an attempt has failed, and one of these
-	// holds:
+	// shortInterval is the time before a failed attempt to connect is repeated, if the result is
+	// urgent. That is so in three cases:
 	//
-	//   - The port is already reported as having a problem. Retrying soon clears the report quickly
-	//     once the port works again.
-	//   - The port hasn't worked since this manager became the leader. Retrying soon lets a new
-	//     leader quickly rediscover a problem that the previous one was reporting.
-	//   - The port hasn't worked since its node came up. Retrying soon reports the problem in time
-	//     to halt a rolling restart before it locks clients out of the next node too.
+	//   - The port is reported as faulty, and the report should end soon after the port recovers.
+	//   - The port hasn't worked since this manager became the leader, so the previous leader may
+	//     have been reporting a fault.
+	//   - The port hasn't worked since its node came up, so a rolling restart may have to be
+	//     halted.
 	shortInterval = 5 * time.Second
-	// maxFailures is how many attempts must fail in a row before the port has a problem.
+	// maxFailures is how many attempts to connect to a port must fail in a row before the port is
+	// reported as faulty.
 	maxFailures = 3
 )
 
 // Port is an address that clients connect to.
 type Port struct {
-	// Node is the member whose machine has the port. It is empty for a management port on a machine
-	// without a node.
+	// Node names the cluster member that runs on the machine at Addr. It is empty for a management
+	// port on a machine without a node.
 	Node         string
 	Addr         string
 	IsManagement bool
@@ -50,8 +50,8 @@ type Port struct {
 
 // result is the outcome of one attempt to connect. The zero value is a success without TLS.
 type result struct {
-	// failure is the kind of problem if the attempt has failed in a way that a client would fail
-	// too. Otherwise it is empty. The field reason says what happened.
+	// failure classifies the error if the manager couldn't connect, and clients would have the same
+	// trouble. Otherwise it is empty. The field reason says what happened.
 	failure cluster.ProblemKind
 	reason  string
 	// isInconclusive means that the attempt has failed, but clients might succeed. For example, the
@@ -140,7 +140,8 @@ func (m machine) handleResult(port Port, r result, now time.Time) {
 type Report struct {
 	Problems []cluster.HealthProblem
 	Warnings []cluster.NodeWarning
-	// Expiries says when the chain of each port expires. It leaves Key and CA empty.
+	// Expiries says when each port's certificate chain expires. The Key and CA fields of each
+	// [cluster.CertificateExpiry] are empty.
 	Expiries map[Port]cluster.CertificateExpiry
 }
 

@@ -53,7 +53,8 @@ type process struct {
 	machine machine
 }
 
-// tickInterval is how soon the process notices new ports, and nodes that have returned.
+// tickInterval is how often we look for new client ports to check, and for nodes that have come
+// back up.
 const tickInterval = time.Second
 
 type (

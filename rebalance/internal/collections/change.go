@@ -17,8 +17,8 @@ import (
 type Bucket interface {
 	// Load returns the stored record, and the bucket's servers.
 	Load(ctx context.Context) (r Record, servers []string, err error)
-	// Save replaces the record. It fails with [ErrOvertaken] if the record or the servers have
-	// changed since the last Load or Save.
+	// Save stores the bucket's encoded [Record]. It fails with [ErrOvertaken] if the stored Record
+	// or the bucket's list of servers has changed since the last Load or Save.
 	Save(ctx context.Context, record []byte) error
 	// Read reads the nodes' manifests. It returns the nodes that answer, and the errors of the
 	// others. The nodes are ordered by their lowest active vbucket, and nodes without an active
@@ -48,8 +48,8 @@ func (e *NodeRefusal) Error() string {
 const (
 	// QueueTimeout is how long a change may wait for the bucket's collections lock.
 	QueueTimeout = 45 * time.Second
-	// ChangeTimeout covers both the wait for the lock and the change itself. It is shorter than the
-	// 75 s that SDKs wait for an answer.
+	// ChangeTimeout limits a request to change a bucket's collections, including its wait for the
+	// bucket's collections lock. It is shorter than the 75 s that SDKs wait for an answer.
 	ChangeTimeout = QueueTimeout + 20*time.Second
 
 	// maxRounds limits the attempts to update the manifest when they keep losing the race against
@@ -57,9 +57,8 @@ const (
 	maxRounds = 50
 )
 
-// round is one attempt to read a bucket's record and nodes, and to update them. Its facts begin as
-// what was read, and are kept up to date as the attempt stores the record and writes to the
-// servers.
+// round is one attempt to bring a bucket's stored [Record] and its nodes' manifests up to date. The
+// embedded [facts] are read at the start, and then updated to reflect the attempt's own writes.
 type round struct {
 	facts
 
@@ -114,8 +113,8 @@ func Settle(ctx context.Context, b Bucket) error {
 	return err
 }
 
-// settle implements [Settle], and returns its last round. If the argument undone isn't nil, settle
-// also takes back the edit of that plan.
+// settle implements [Settle], and returns the last [round] that it ran. If the caller passes a
+// [plan], settle also undoes that plan's changes to the manifest.
 func settle(ctx context.Context, b Bucket, undone *plan) (r *round, err error) {
 	for range maxRounds {
 		if r, err = read(ctx, b); err != nil {
@@ -152,26 +151,22 @@ func (r *round) save(ctx context.Context, next Record) error {
 	return nil
 }
 
-// send sends the manifest to the nodes, and records which servers now have it. During a [Conflict]
-// the manifest must not be sent. Then send only helps restarted servers to recover their own
-// manifests: see [facts.writesAfterRestart].
+// send delivers the manifest to the nodes, and records which servers now have it.
 //
-// One node gets the manifest before all others. Programs that send manifests straight to the
-// engines begin with the same node. So if two writers race, that node refuses the loser before the
-// loser has changed anything.
-//
-// In two cases send stops after the first node, and returns true:
-//
-//   - Another writer has changed that node's manifest in the meantime.
-//   - That node refuses the manifest, and the caller has marked the change as tentative, which
-//     means that it can still be undone.
+// If the first node rejects the manifest, send may stop there, and then returns true. It does so if
+// another writer has changed that node's manifest, or if the caller has marked the change as
+// tentative, meaning that it can still be undone.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
+		// The manifest must not be sent during a conflict. Just give restarted servers their own
+		// manifests back.
 		r.bucket.Write(ctx, r.writesAfterRestart()) // the next round repeats any write that fails
 		return false, incomplete(c)
 	}
 	failed := map[string]error{}
 	if len(writes) > 0 {
+		// All writers of manifests begin with the same node. So if two of them race, that node
+		// refuses the loser before the loser has changed anything.
 		maps.Copy(failed, r.bucket.Write(ctx, writes[:1]))
 		firstErr := failed[writes[0].Node]
 		isRefused := errors.As(firstErr, new(*NodeRefusal))
@@ -259,10 +254,8 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 	return 0, ErrOvertaken
 }
 
-// commit stores a planned change, and sends the new manifest to the nodes. If a node refuses the
-// manifest, or another writer gets there first, the stored change may have to be undone. commit
-// then returns the plan along with the error, so that the caller can undo it. Otherwise it returns
-// a nil plan.
+// commit stores a planned change, and sends the new manifest to the nodes. It returns a non-nil
+// [plan] only if the change has failed after it was stored, and the caller has to undo it.
 func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	if err := r.save(ctx, p.record); err != nil {
 		return nil, err
@@ -270,8 +263,9 @@ func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	tentative := p.creates || p.modifies
 	rejected, err := r.send(ctx, p.writes, tentative)
 	refusal, isRefused := errors.AsType[*NodeRefusal](err)
-	// A change of settings can always be undone. A new scope or collection can only be taken back
-	// while no server has it, which is the case if send has stopped at the first node.
+	// A change of settings can always be undone, but a creation only while no server has the new
+	// scope or collection. If rejected is true, the first node has turned the manifest down, and
+	// the others were never sent it.
 	canUndo := rejected || p.modifies
 	switch {
 	case isRefused && canUndo:

@@ -10,20 +10,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Conflict is a pair of entries that can't both exist. There are two kinds:
+// Conflict is a pair of scopes or collections that keeps a bucket's servers from agreeing on one
+// manifest. There are two kinds:
 //
-//   - The entries have the same ID but different names, or the same name but different IDs. No
-//     manifest can have both, and engines can't rename or renumber an entry. So at least one of
-//     them has to be dropped.
-//   - The first entry is a scope that some servers have dropped, and the second is a collection in
-//     that scope that other servers have. A dropped scope can't be given back to a server, so the
-//     collection has to be dropped.
+//   - The two have the same ID but different names, or the same name but different IDs. Engines
+//     can't change a name or an ID, so at least one of the two has to be dropped.
+//   - The first is a scope that some servers have dropped, while others still have the second, a
+//     collection in that scope. A drop can't be reversed, so the collection has to be dropped too.
 //
-// The first entry may have been dropped already, but the second always still exists.
+// The first element may describe something that has been dropped, but the second never does.
 type Conflict [2]Version
 
-// Version is an entry on which the store and the servers disagree, such as one side of a
-// [Conflict].
+// Version describes a scope or collection on which the store and the servers disagree, and says
+// which servers have it. A [Conflict] consists of two of these.
 type Version struct {
 	Key
 
@@ -32,8 +31,8 @@ type Version struct {
 	// empty if only the store has the entry. For a dropped entry, it names the servers that once
 	// had it.
 	Nodes []string `json:"nodes,omitempty"`
-	// Dropped means that the scope or collection no longer exists. It is remembered because the
-	// servers in Nodes have had it, and so must never be sent its ID again.
+	// Dropped means that the scope or collection no longer exists. Its ID must never be sent to the
+	// servers in Nodes again, because a replica that has missed the drop could crash its engine.
 	Dropped bool `json:"dropped,omitempty"`
 }
 
@@ -50,38 +49,33 @@ func (c *Conflict) Error() string {
 	return fmt.Sprintf("the ID %x belongs to %s %s, but to %s %s", c[0].ID, c[0].Name, c[0].where(), c[1].Name, c[1].where())
 }
 
-// HasDroppedScope reports whether the conflict is between a dropped scope and a collection in it.
+// HasDroppedScope reports whether c is about a scope that some servers have dropped, while other
+// servers still have a collection in that scope.
 func (c *Conflict) HasDroppedScope() bool { return c[0].IsScope() && !c[1].IsScope() }
 
-// CanKeep reports whether an operator can resolve the conflict by keeping side i and dropping the
-// other side. That is impossible in two cases:
-//
-//   - The scope or collection to keep has already been dropped, or its scope has.
-//   - The two sides have the same ID, and some server has had the side that would be dropped. A
-//     server must never be sent an ID that it has dropped, so that server could never get the side
-//     that is kept.
+// CanKeep reports whether an operator can resolve the conflict by keeping c[i] and dropping the
+// other scope or collection.
 func (c *Conflict) CanKeep(i int) bool {
 	own, other := c[i], c[1-i]
 	if own.Dropped || c.HasDroppedScope() {
 		return false
 	}
+	// A server must never be sent an ID that it has dropped. So if the two share an ID, c[i] can
+	// only be kept if no server has had the other one.
 	hasDifferentID := own.number() != other.number()
 	isOtherOnlyStored := len(other.Nodes) == 0
 	return hasDifferentID || isOtherOnlyStored
 }
 
-// LostWithout checks whether removing some servers would lose the documents of a scope or
-// collection, and returns the first one that is at risk.
-//
-// When a replica is promoted, it drops the collections that its own node's manifest lacks. So a
-// scope or collection is at risk if a leaving server has it, and one of the remaining servers
-// doesn't. The record only tracks such differences between servers during a [Conflict], so at other
-// times LostWithout finds nothing.
+// LostWithout returns the first scope or collection whose documents would be lost if some servers
+// were removed. It only finds one during a [Conflict], because the [Record] doesn't otherwise track
+// which servers have which collections.
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
 		lacks := func(node string) bool { return !has(node) }
 		isOnALeavingServer := !v.Dropped && slices.ContainsFunc(leaving, has)
+		// A promoted replica drops the collections that its own node's manifest lacks.
 		if isOnALeavingServer && slices.ContainsFunc(staying, lacks) {
 			return v, true
 		}
@@ -105,7 +99,7 @@ type number struct {
 
 func (k Key) number() number { return number{k.IsScope(), k.ID} }
 
-// byNumber returns an entry for each ID.
+// byNumber returns the manifest's scopes and collections, indexed by their [number].
 func (m Manifest) byNumber() map[number]Key {
 	keys := map[number]Key{}
 	for _, k := range m.Keys() {
@@ -157,10 +151,11 @@ func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conf
 	return nil
 }
 
-// predecessors returns the dropped scopes and collections whose IDs m uses under another name, each
-// with the servers that once had it. For example, if shop.carts had the ID 9, and m gives that ID
-// to shop.orders, it returns shop.carts. Those servers must not be sent m, because a server must
-// never see one ID under two names.
+// predecessors returns the dropped scopes and collections that had an ID which m gives to another
+// name. That happens when two writers, unaware of each other, have chosen the same ID.
+//
+// Each result lists the servers that had the old name. They must not be sent m, because a server
+// must never see one ID under two names.
 func (f facts) predecessors(m Manifest) (versions []Version) {
 	known := Manifest{Entries: map[Key]Settings{}}
 	for _, its := range f.manifests() {
@@ -169,8 +164,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for k := range f.record.changed {
 		known.Entries[k] = Settings{}
 	}
-	// Keep the servers that the record lists for a scope or collection, even those that have since
-	// been failed over. The replicas of their vbuckets, on other nodes, may still have it.
+	// Keep all the servers that [Record.unshared] lists, even failed-over ones. Their scopes and
+	// collections may live on in the replicas that were promoted on other nodes.
 	recorded := map[Key][]string{}
 	for _, v := range f.record.unshared {
 		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
@@ -184,8 +179,9 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		// A server that has received the drop of k usually had k before. But a server that has k's
-		// ID under its new name can't have had k, so leave those out.
+		// Assume that a server which has received the drop of k once had k. The exception is a
+		// server that uses k's ID for the name in m, because a server never gets one ID under two
+		// names.
 		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)
@@ -195,11 +191,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	return versions
 }
 
-// unshared computes the new value of [Record.unshared] when a [Conflict] keeps the merged manifest
-// m from being stored and sent. The result lists:
-//
-//   - the scopes and collections in m that are missing from the store or from some server;
-//   - then the dropped ones whose IDs m reuses: see [facts.predecessors].
+// unshared returns the scopes and collections in m that the store or some server lacks, followed by
+// the result of [facts.predecessors]. The list is kept in [Record.unshared] during a [Conflict].
 func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []Version) {
 	for _, k := range m.Keys() {
 		nodes := f.holders(k)
@@ -213,26 +206,25 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 	return append(versions, f.predecessors(m)...)
 }
 
-// stillExists reports whether a scope or collection that [Record.unshared] lists hasn't been
-// dropped in the meantime, either through the manager or directly on the servers. Normally it only
-// counts as existing if some server still has it.
-//
-// But if it shares its ID with a dropped entry in that list, it counts as existing even if we don't
-// see it on any server. We only read one vbucket's manifest on each server. After a failover, that
-// vbucket may have the ID under the dropped name, while the server's other vbuckets have it under
-// this one.
+// stillExists reports whether a scope or collection from [Record.unshared] may still be on some
+// server, rather than having been dropped since it was listed.
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
 	hasHolder := len(f.holders(v.Key)) > 0
+	// If v's ID was also used for a dropped name, assume that v exists even if we don't see it. We
+	// only read one vbucket per server, and a failover can leave a server with some vbuckets that
+	// have the old name and others that have v.
 	hasPredecessor := slices.ContainsFunc(f.record.unshared, isPredecessor)
 	return !v.Dropped && (hasHolder || hasPredecessor)
 }
 
-// holders returns the servers that have an entry, or had it when they last answered.
+// holders returns the servers that have the scope or collection k, or had it when they last
+// answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		// We only read the manifest of one vbucket on each server. After a failover, the server's
-		// other vbuckets may have a scope or collection that this one lacks.
+		// The one vbucket that we read may lack k although the server's other vbuckets have it, as
+		// can happen after a failover. So also count a server whose engine lists k, if the stored
+		// record confirms that the server had k.
 		mayBeOnOtherCopies := n.Manifest.has(k) && f.record.wasOn(n.Name, k)
 		if n.holds(k) || mayBeOnOtherCopies {
 			nodes = append(nodes, n.Name)
@@ -247,9 +239,9 @@ func (f facts) holders(k Key) (nodes []string) {
 	return nodes
 }
 
-// holds reports whether the node's vbuckets have a scope or collection. Vbuckets can refuse the
-// manifest that their engine was sent. So holds prefers a manifest that was read from one of the
-// vbuckets, and only falls back on the engine's.
+// holds reports whether the node's vbuckets have the scope or collection k. A vbucket's manifest
+// can differ from its engine's, so holds only consults the engine's if no vbucket's manifest was
+// read.
 func (n Node) holds(k Key) bool { return cmp.Or(n.Copy, &n.Manifest).has(k) }
 
 // wasOn reports whether, according to the record, a server had the given scope or collection when
@@ -266,9 +258,8 @@ func (r Record) wasOn(server string, k Key) bool {
 // clashesWith reports whether m and the stored manifest use the same ID for different names. Scopes
 // and collections that the store is known to have dropped are ignored.
 //
-// A clash means that m isn't just an earlier version of the stored manifest, even if its uid is
-// lower. It comes from vbuckets that are stuck: an engine can't rename a scope or collection, so
-// they have refused every later stored manifest.
+// Engines can't rename a scope or collection, so a vbucket whose manifest clashes can't accept the
+// stored one, even if the stored uid is higher.
 func (r Record) clashesWith(m Manifest) bool {
 	return slices.ContainsFunc(m.renamedIn(r.Manifest), func(k Key) bool { return !r.hasChanged(k) })
 }

@@ -11,9 +11,9 @@ import (
 type Node struct {
 	Name     string
 	Manifest Manifest
-	// Copy is the manifest of one of the server's active vbuckets. It is nil unless
-	// [Record.NeedsCopy] has asked for it. A copy keeps its manifest over a restart of the engine,
-	// whereas the engine may forget the manifest in the field Manifest.
+	// Copy is the manifest that one of the node's active vbuckets keeps on disk. Unlike the
+	// engine's manifest, it survives a restart. It is nil unless [Record.NeedsCopy] has asked for
+	// it.
 	Copy *Manifest
 }
 
@@ -28,23 +28,23 @@ func (n Node) has(k Key) bool {
 	return slices.ContainsFunc(n.manifests(), func(m Manifest) bool { return m.has(k) })
 }
 
-// isBehindItsCopy reports whether the engine's manifest has a lower uid than n.Copy, the manifest
-// of one of its active vbuckets. That means that the engine has forgotten its manifest in a
-// restart, whereas the vbucket has kept its own on disk. The engine may have been sent an older
-// manifest since, but its vbuckets have then ignored that.
+// isBehindItsCopy reports whether the engine's manifest is older than that of one of its active
+// vbuckets. That happens after a restart, when the engine forgets its manifest but vbuckets keep
+// theirs on disk.
 func (n Node) isBehindItsCopy() bool { return n.Copy != nil && n.Copy.UID > n.Manifest.UID }
 
 // facts are the input of a decision: the stored record, and what the nodes have answered.
 type facts struct {
 	record Record
-	// servers are the bucket's servers that have answered. joining are the nodes that have answered
-	// but aren't servers yet.
+	// servers holds the manifests read from the nodes that already serve the bucket, and joining
+	// holds those from the nodes that are about to.
 	servers, joining []Node
 	// silent names the servers that haven't answered, or weren't asked.
 	silent []string
 }
 
-// plan says what to store, and what to send once it is stored.
+// plan is the outcome of [decide]: the [Record] to store for a bucket, and the manifests to send to
+// its nodes afterwards.
 type plan struct {
 	record Record
 	// before is the manifest that the edit was applied to.
@@ -52,8 +52,8 @@ type plan struct {
 	// creates means that the edit has added an entry, and modifies means that it has changed an
 	// entry's settings. Neither is set if the edit only drops entries.
 	creates, modifies bool
-	// writes sends the record's manifest to the nodes that lack it. It is empty while the record
-	// has a [Conflict], because the manifest must not be sent then.
+	// writes has a [Write] for each node that lacks the new manifest. It is empty during a
+	// [Conflict], because the manifest must not be sent then.
 	writes []Write
 }
 
@@ -127,15 +127,14 @@ func decide(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// maxMissed limits the size of the record. The record lists each changed scope or collection until
-// all servers have received the change, so the list grows while a server is down. If it has more
-// than maxMissed entries, no more scopes or collections can be created. The number is large enough
-// to restore a backup with the largest possible manifest once.
+// maxMissed is how many changed scopes and collections a server may miss before new creations are
+// refused. It bounds [Record.changed], which grows while a server is down. The limit leaves room
+// for a restore that replaces every scope and collection of a full bucket.
 const maxMissed = 2*maxEntries + 100
 
-// decideChange is [decide] for a caller's request. While the servers can't agree on a manifest, it
-// refuses the changes that wouldn't help. During a conflict, only drops are allowed. Creations are
-// also refused while a server refuses the manifest, or has missed too many changes.
+// decideChange is like [decide], but for a change that a user has requested. While the servers
+// disagree about the manifest, it refuses changes that could add to the disagreement. Drops are
+// still allowed.
 func decideChange(f facts, edit Edit) (plan, error) {
 	p, err := decide(f, edit)
 	conflict := cmp.Or(f.record.Conflict, p.record.Conflict)
@@ -155,10 +154,11 @@ func decideChange(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// decideUndo is [decide] for taking back a plan that a node has refused. It restores the settings
-// that the plan has changed. It also removes the entries that the plan has created, unless a server
-// that has answered already has them. A drop can't be taken back, because some vbuckets may already
-// have deleted the documents.
+// decideUndo is like [decide], but reverts a change to the manifest that a node has refused. It
+// restores the old settings, and removes the new scopes and collections unless a server is seen to
+// have them.
+//
+// Drops aren't reverted, because some vbuckets may already have deleted the documents.
 func decideUndo(f facts, refused plan) (plan, error) {
 	var withdrawn []Key
 	p, err := decide(f, func(m *Manifest) error {
@@ -175,16 +175,16 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		}
 		return nil
 	})
-	// Don't record the undone creations as drops, because nobody has asked for a drop. A server
-	// that hasn't answered may have created these scopes or collections after all. In that case
-	// they should be merged back into the manifest, and a recorded drop would prevent that.
+	// decide has recorded the removals above as drops, but nobody has asked for a drop, so delete
+	// those records. An unreachable server may have created these scopes or collections after all,
+	// and they should then be kept when it returns.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}
 	return p, err
 }
 
-// isOnAServer reports whether one of the servers that have answered has an entry.
+// isOnAServer reports whether any server that has answered has the scope or collection k.
 func (f facts) isOnAServer(k Key) bool {
 	return slices.ContainsFunc(f.servers, func(n Node) bool { return n.has(k) })
 }
@@ -219,8 +219,8 @@ func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	all := f.manifests()
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
 	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
-	// The store or an engine must have this uid. It isn't enough that a single vbucket has it:
-	// vbuckets don't report all settings, so we couldn't be sure that the contents match.
+	// Only reuse a uid that the store or an engine has. Vbuckets don't report all settings, so a
+	// manifest that was only read from a vbucket can't be fully compared with m.
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs
@@ -246,9 +246,9 @@ func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
 // hasOtherNames reports whether some ID has one name in the node's manifest, and another name in m.
 func (n Node) hasOtherNames(m Manifest) bool { return len(n.Manifest.renamedIn(m)) > 0 }
 
-// isForeign reports whether a joining node may refuse m, because the node's manifest is from
-// another bucket or from an earlier time. An engine refuses m if m's uid isn't higher than its own,
-// or if an ID changes its name. Version 7.2 also refuses m if an entry's settings change.
+// isForeign reports whether a joining node has a leftover manifest that may make its engine refuse
+// m. An engine refuses m unless m has a higher uid, and uses the same name for every shared ID.
+// Version 7.2 also refuses changed settings.
 func (n Node) isForeign(m Manifest) bool {
 	if n.Manifest.Equal(m) {
 		return false
@@ -274,13 +274,8 @@ func (f facts) writesAfterRestart() (writes []Write) {
 	return writes
 }
 
-// writes returns a write for each node that doesn't have m yet. In two cases the engine could
-// refuse m, so it is sent another manifest first:
-//
-//   - A joining node has a manifest from another bucket, or from an earlier time. It first gets the
-//     default manifest, which clears it.
-//   - A restarted server has another name for one of m's IDs. It first gets the manifest that one
-//     of its own active vbuckets has kept on disk.
+// writes returns a [Write] for each node that doesn't have m yet. If an engine could refuse to go
+// straight from its current manifest to m, the Write includes an intermediate manifest.
 func (f facts) writes(m Manifest) (writes []Write) {
 	for i, n := range slices.Concat(f.servers, f.joining) {
 		if n.Manifest.Equal(m) {
@@ -292,8 +287,11 @@ func (f facts) writes(m Manifest) (writes []Write) {
 		mustFollowItsCopy := !isJoining && n.hasOtherNames(m) && n.isBehindItsCopy()
 		switch {
 		case mustBeCleared:
+			// The default manifest clears the joining node's leftover scopes and collections.
 			w.First = new(Default(m.UID - 1))
 		case mustFollowItsCopy:
+			// The engine has restarted with an outdated manifest, whose names clash with m. First
+			// bring it up to date with the manifest that its vbuckets have kept on disk.
 			w.First = n.Copy
 		}
 		writes = append(writes, w)

@@ -19,13 +19,12 @@ import (
 type merge struct {
 	Manifest
 
-	// droppedScopes lists the scopes that can't be dropped yet, each with the servers that have
-	// already dropped it. This happens when another program drops a scope on some servers, unaware
-	// that other servers have a collection in it. The scope stays in the merged manifest until that
-	// collection has been dropped too. Meanwhile the manifest has a [Conflict], and can't be sent.
+	// droppedScopes maps a scope to the servers on which another program has dropped it, if other
+	// servers still have a collection in that scope. This is a [Conflict], and the scope stays in
+	// the manifest until the collection is dropped too.
 	droppedScopes map[Key][]string
-	// direct is the range of uids of the other programs' manifests that have gone into this merge.
-	// It is saved as [Record.direct] when the merged manifest is stored.
+	// direct is the range of uids of the manifests that other programs have sent straight to the
+	// engines, bypassing the manager. It is saved as [Record.direct].
 	direct uidRange
 }
 
@@ -36,40 +35,36 @@ type reading struct {
 	Manifest
 
 	server string
-	// baseline is the uid of the stored manifest that this one is assumed to descend from. Usually
-	// that is the last one that the server is known to have received from the manager: see
-	// [Record.baseline].
+	// baseline is the uid of the stored manifest from which this manifest is assumed to be derived.
+	// It is usually the result of [Record.baseline] for the server that was read.
 	baseline uint64
-	// isDetailed means that the manifest is trusted to show drops and changed settings. Otherwise
-	// the merge only takes new scopes and collections from it. An engine's own manifest is always
-	// trusted. Vbuckets don't report all settings, so a vbucket's manifest is only trusted if it is
-	// newer than its engine's.
+	// isDetailed means that the manifest counts as evidence of drops and changed settings, and not
+	// just of creations. It is always set for an engine's manifest. Vbuckets don't report all
+	// settings, so a vbucket's manifest only counts in place of an engine's that is out of date.
 	isDetailed bool
 }
 
-// isLeftByOlderRelease reports whether any difference between this manifest and the stored one that
-// it descends from must have been left by a release before 1.2. That is the case if the two have
-// the same uid, because any other program would have raised the uid when it made a change.
-//
-// With equal uids, there is no telling which of the two is newer. So the merge takes no drops or
-// settings from such a manifest, only the scopes and collections that the store lacks.
+// isLeftByOlderRelease reports whether the manifest has the same uid as its baseline. Any
+// difference between the two must then come from a release before 1.2, which could leave the store
+// and the engines with different contents under one uid.
 func (r reading) isLeftByOlderRelease() bool { return r.UID == r.baseline }
 
-// showsOnlyCreations reports whether the merge may only take new entries from this manifest. If so,
-// a missing entry doesn't prove a drop, and a different setting doesn't prove an edit.
+// showsOnlyCreations reports whether this manifest is evidence of nothing but new scopes and
+// collections. If so, [facts.merged] doesn't take a missing collection for a drop, or a different
+// setting for an edit.
 func (r reading) showsOnlyCreations() bool { return r.isLeftByOlderRelease() || !r.isDetailed }
 
-// readings selects the input for a merge: those manifests of the servers and their vbuckets that
-// another program may have changed. They are sorted by uid.
+// readings returns the engines' and vbuckets' manifests that may contain changes made without the
+// manager's knowledge, sorted by uid. They are the input of [facts.merged].
 func (f facts) readings() (all []reading) {
 	add := func(server string, m Manifest, isDetailed bool) {
 		baseline := f.record.baseline(server)
 		if m.UID < baseline && f.record.clashesWith(m) {
 			baseline = m.UID // these copies have refused all later manifests, so they never reached the baseline
 		}
-		// Skip the manifests that can't contain another program's changes. A uid of 0 means that
-		// the manifest has never been changed. A uid below one that the server has already had
-		// means that the engine has forgotten its manifest in a restart.
+		// Skip the manifests that can't contain another program's changes. If the uid is 0, the
+		// manifest has never been changed. If it is lower than the baseline, the engine has
+		// forgotten its manifest in a restart.
 		if m.UID >= baseline && m.UID > 0 {
 			all = append(all, reading{m, server, baseline, isDetailed})
 		}
@@ -90,19 +85,14 @@ func (f facts) readings() (all []reading) {
 type directWrite struct {
 	Manifest
 
-	// baseline is the uid of the stored manifest that the other program started from. The program
-	// may have written several manifests in a row, so a manifest with a uid between this one and
-	// the final one may be an intermediate step.
+	// baseline is the uid of the stored manifest that the direct writer started from: see
+	// [directWrite.mayFollow].
 	baseline uint64
 }
 
 // latestDirectWrite returns the most recent manifest that another program has sent straight to the
-// engines.
-//
-//   - If a server has a higher uid than the store, the result is the manifest with the highest uid.
-//     If several manifests share that uid, it is their union.
-//   - Otherwise any such manifest has already been merged into the store, and the result is
-//     reconstructed from the record as far as possible.
+// engines. If the store has already caught up with that manifest, the result is an approximation
+// built from the stored [Record].
 func (f facts) latestDirectWrite(readings []reading) directWrite {
 	record := f.record
 	latest := directWrite{Manifest{record.direct.UpTo, map[Key]Settings{}}, record.direct.After}
@@ -120,6 +110,7 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 		latest.baseline = highest.baseline
 	}
 	latest.UID, latest.baseline = highest.UID, min(latest.baseline, highest.baseline)
+	// If several manifests share the highest uid, take their union.
 	for _, its := range readings {
 		if its.UID == latest.UID {
 			maps.Copy(latest.Entries, its.Entries)
@@ -128,30 +119,23 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 	return latest
 }
 
-// mayFollow reports whether a manifest with the given uid could be an intermediate step on the way
-// to w. The program that wrote w may have written several manifests in a row. Their uids all lie
-// between that of the stored manifest that it started from and that of w.
+// mayFollow reports whether the manifest w could be a successor of a manifest with the given uid.
+// The program that wrote w may have written several manifests in a row, with uids between
+// w.baseline and w.UID.
 func (w directWrite) mayFollow(uid uint64) bool { return w.baseline < uid && uid < w.UID }
 
-// droppedFrom takes a manifest with a lower uid than w, and returns the scopes and collections in
-// it that the writer of w has dropped.
-//
-// Not everything that is missing from w was dropped: the writer may never have known of it. The IDs
-// can prove that. Suppose that w has a collection with the ID 12, which the older manifest lacks. A
-// dropped collection never comes back, so the writer must have created it. A new ID is higher than
-// all IDs that its creator knows of, so the writer knew of no collection with an ID of 12 or more.
-// It can't have dropped those.
-//
-// In particular, nothing counts as dropped if w uses its ID under another name.
+// droppedFrom returns the scopes and collections of an earlier manifest that the writer of w has
+// dropped. Something that is missing from w doesn't count as dropped if the uids or IDs suggest
+// that the writer never knew of it.
 func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	if !w.mayFollow(earlier.UID) {
 		return nil
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
-		// Each manifest raises the uid by at least one, and the uid hasn't risen enough to create
-		// everything that is new in w. So w doesn't descend from the older manifest, and its writer
-		// has dropped nothing from it.
+		// Creating everything that is new in w would have taken more manifests than fit between the
+		// two uids. So w wasn't derived from the earlier manifest, and what w lacks is no evidence
+		// of a drop.
 		return nil
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
@@ -164,6 +148,9 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
+		// A new ID is higher than all IDs that its creator knows of. So if the writer of w has
+		// created something with an ID no higher than k's, it didn't know of k, and can't have
+		// dropped k.
 		isAsOld := func(theirs Key) bool { return theirs.IsScope() == k.IsScope() && theirs.ID <= k.ID }
 		return w.has(k) || slices.ContainsFunc(onlyTheirs, isAsOld)
 	})
@@ -220,12 +207,9 @@ func (f facts) merged() merge {
 	return m
 }
 
-// addCreations adds to the merged manifest the scopes and collections that were created directly on
-// one server. These are the ones that the server has, and that the store neither has nor is known
-// to have dropped.
-//
-// The server may have missed the latest manifest that another program has sent to the engines.
-// Anything that this program has dropped since is therefore not added.
+// addCreations adds to the merged manifest the scopes and collections that another program has
+// created on one server. It skips those that a later [directWrite] has dropped, because the server
+// may have missed that write.
 func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	var droppedSince []Key
 	if !its.isLeftByOlderRelease() {
@@ -239,12 +223,9 @@ func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	}
 }
 
-// applyEdits looks for stored entries whose settings differ in one server's manifest, and copies
-// the server's settings into the merged manifest. It ignores the server's settings if they may be
-// outdated. That is so in two cases:
-//
-//   - Another program may have replaced them since, with the manifest in the argument latest.
-//   - The server may have missed an edit that a caller has asked us for.
+// applyEdits copies into the merged manifest the settings that another program has changed on one
+// server. It ignores settings that may be outdated, because the server may have missed a later
+// [directWrite], or an edit made through the manager.
 func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 	if its.showsOnlyCreations() || latest.mayFollow(its.UID) {
 		return
@@ -260,12 +241,11 @@ func (f facts) applyEdits(merged Manifest, its reading, latest directWrite) {
 	}
 }
 
-// provenDrops finds the scopes and collections in the stored manifest that another program has
-// dropped. The proof is that a server is known to have had one, and no longer has it. The result
-// lists those servers for each.
+// provenDrops maps each stored scope or collection that another program has dropped to the servers
+// that prove the drop: they are known to have had it, and now lack it.
 //
-// Such a drop has to be applied everywhere, even if other servers still have the scope or
-// collection, because a server must never get a dropped ID back.
+// Such a drop has to be applied to all servers, because recreating a dropped ID can crash an
+// engine.
 func (f facts) provenDrops(readings []reading) map[Key][]string {
 	drops := map[Key][]string{}
 	for _, v := range f.record.unshared { // drops by servers that may have fallen silent during the conflict
@@ -310,9 +290,9 @@ func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 	}
 }
 
-// dropEmptyScopes finishes the drops that the merge had to postpone. The scopes in m.droppedScopes
-// were dropped by another program, but were kept because they still contained a collection. Each
-// one that is now empty in the given manifest is removed from it.
+// dropEmptyScopes removes from the given manifest each scope in [merge.droppedScopes] that has no
+// collections left. Some servers have already dropped these scopes, which were only kept for the
+// sake of their collections.
 func (m merge) dropEmptyScopes(next Manifest) {
 	for scope := range m.droppedScopes {
 		if !slices.ContainsFunc(next.Keys(), func(k Key) bool { return k != scope && k.scope() == scope }) {

@@ -12,17 +12,9 @@ import (
 // a server's manifest differs from the stored one, the history shows whether the server is just
 // behind, or another program has changed it. The stored manifest's uid never decreases.
 //
-// If the store is replaced with an older copy, the record is out of date. That is harmless:
-//
-//   - The servers' newer manifests are treated as if another program had written them, so the one
-//     with the highest uid replaces the stored manifest.
-//   - The record's list of which manifest each server has received may be outdated. But the list is
-//     only used as proof that a server once had a manifest, and that stays true.
-//   - A recorded [Conflict] may have been resolved since, in which case the operator has to repeat
-//     the drop that resolved it. The conflict is kept anyway, because it can't always be
-//     rediscovered: once one of an ID's two names has been dropped, the servers no longer show it.
-//
-// See [AfterRestore] for the other fields.
+// If the store is replaced with an older copy, the servers' newer manifests are treated as another
+// program's changes, so the one with the highest uid replaces the stored manifest. See also
+// [AfterRestore].
 type Record struct {
 	Manifest
 	// agreed is the uid of a stored manifest that all servers are known to have received. It is
@@ -36,33 +28,25 @@ type Record struct {
 	// knowing. There is no entry for a server that isn't known to have accepted any. See
 	// [Record.baseline].
 	seen map[string]uint64
-	// changed lists the recent changes of the stored manifest, by scope or collection. A creation,
-	// edit or drop stays listed until all servers are known to have received it.
+	// changed lists the creations, edits and drops that some server may not have received yet. A
+	// key that is listed here but missing from the manifest has been dropped, even if a server
+	// still has it.
 	//
-	// A key that is listed here, but isn't in the manifest, stands for a drop. A server that still
-	// has that scope or collection is just behind, so the merge must not bring it back.
-	//
-	// Invariant: each change has a uid above r.agreed, and no higher than the manifest's.
+	// Invariant: each change has a uid above [Record.agreed], and no higher than the manifest's.
 	changed map[Key]change
-	// direct is the range of uids that another program has used for manifests that it sent straight
-	// to the engines. The last of these manifests has been merged into the store. A server that
-	// turns up with an earlier uid in the range has missed the program's later changes, so it may
-	// still have scopes or collections that the program has dropped. The range is cleared once all
-	// servers have caught up.
+	// direct is the range of uids of the manifests that were sent straight to the engines,
+	// bypassing the manager. The store has adopted the last of them. The range identifies a server
+	// that still has an earlier one, whose dropped collections must not be brought back. It is
+	// cleared once all servers have caught up.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
 	// Conflict is set, the manifest isn't sent to any node, and the only change that is accepted is
 	// to drop a scope or a collection.
 	Conflict *Conflict
-	// unshared remembers who has what during a [Conflict], when the manifests can't be merged. It
-	// lists each scope or collection that only some servers have, or only the store, together with
-	// the servers that have it. That keeps it from being forgotten if those servers stop answering.
-	//
-	// It also lists the dropped scopes and collections that are still involved in a conflict:
-	//
-	//   - a dropped scope in which other servers have a collection;
-	//   - a dropped scope or collection whose ID has been reused: see [facts.predecessors].
+	// unshared lists the scopes and collections on which the store and the servers disagree during
+	// a [Conflict]. Storing the list keeps them from being forgotten if their servers stop
+	// answering. It includes dropped ones that are still part of a conflict: see [facts.unshared].
 	//
 	// Invariant: unshared is empty unless Conflict is set.
 	unshared []Version
@@ -75,18 +59,17 @@ type Record struct {
 // change describes the latest creation, edit or drop of one scope or collection in the stored
 // manifest. The zero value means that no change is on record.
 type change struct {
-	// uid is the uid of the stored manifest that last created, edited or dropped the entry.
+	// uid is the uid that the stored manifest got when this change was made.
 	uid uint64
-	// created is the uid of the first stored manifest that contained the scope or collection. A
-	// server that is known to have received that manifest, or a later one, has had it too. The
-	// value is 0 if all servers have had it.
+	// created is the uid that the stored manifest got when the scope or collection was added. Any
+	// server that has received this uid or a later one has had the scope or collection. The value
+	// is 0 if all servers have had it.
 	//
 	// Invariant: created <= uid.
 	created uint64
-	// isDirect means that the change wasn't requested through the manager. Another program has made
-	// it on the servers, and the store has only copied it. The manager never loses a change that it
-	// has acknowledged, but it has promised nothing for this one. So if a server turns up with a
-	// higher uid, that server's manifest may override the change.
+	// isDirect means that another program made this change on the servers, bypassing the manager.
+	// The manager hasn't promised any caller to keep the change, so a server's manifest with a
+	// higher uid may override it.
 	isDirect bool
 }
 
@@ -101,9 +84,9 @@ func (r Record) hasChanged(k Key) bool { return r.changed[k].uid > 0 }
 // replace makes m the record's manifest, and adds its differences from the old manifest to
 // r.changed.
 //
-// The keys name the scopes and collections that a caller has asked the manager to change. These are
-// recorded even if the store never had them. All other differences are attributed to another
-// program, and the range gives the uids of the manifests that this program has sent to the servers.
+// The second argument lists the scopes and collections that were changed through the manager. They
+// are added even if neither manifest has them. All other differences are attributed to a
+// [directWrite].
 func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	changed := map[Key]change{}
 	maps.Copy(changed, r.changed)
@@ -119,16 +102,12 @@ func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	r.Manifest, r.changed, r.direct = m, changed, direct
 }
 
-// AfterRestore adjusts a stored record after the store has been replaced with an older copy, and
-// returns the new text to store.
+// AfterRestore adjusts an encoded [Record] after the store has been replaced with an older copy,
+// and returns the new text to store.
 //
-// The old record may list changes that hadn't reached all servers yet. The manager would normally
-// keep applying these. But they may have been completed long ago, and reversed since. So
-// AfterRestore relabels them as changes made by another program, which a server's manifest with a
-// higher uid may override.
-//
-// It also forgets which servers were refusing the manifest, because the next write will show which
-// of them still do. [Record] explains why the other fields can stay.
+// The old Record may list changes to collections as pending, although they were completed long ago
+// and have since been reversed. AfterRestore marks those changes so that a server's newer manifest
+// can override them.
 func AfterRestore(text []byte) []byte {
 	r, err := ParseRecord(text)
 	if err != nil || len(r.changed)+len(r.Refusals) == 0 {
@@ -138,15 +117,16 @@ func AfterRestore(text []byte) []byte {
 		c.isDirect = true
 		r.changed[k] = c
 	}
+	// The next write will show which servers still refuse the manifest.
 	r.Refusals = nil
+	// The other fields can stay. An outdated r.seen is still a valid lower bound. A conflict is
+	// kept even though it may have been resolved since, because the servers don't always show it.
+	// At worst, the operator has to repeat a drop.
 	return r.stored()
 }
 
 // baseline returns the uid of the latest stored manifest that a server is known to have received.
-//
-// It helps to explain why a scope or collection differs between a server and the store. If the
-// store has changed it since the baseline, the server may just be behind. If not, and the server's
-// uid has risen above its baseline, another program must have changed it on the server.
+// The server may have missed any change with a higher uid.
 func (r Record) baseline(node string) uint64 {
 	if uid, isKnown := r.seen[node]; isKnown {
 		return uid
@@ -154,31 +134,23 @@ func (r Record) baseline(node string) uint64 {
 	return r.agreed
 }
 
-// IsOn reports whether the stored manifest can be sent to a server without first reading the
-// server's own. That is the case if the server is known to have had this very manifest, and there
-// is no [Conflict]. For any other server, the stored manifest might drop collections that the
-// manager doesn't know of.
+// IsOn reports whether a server is known to have had the stored manifest, and there is no
+// [Conflict]. If not, the server's own manifest must be read and merged before the stored one is
+// sent, or collections that only the server knows of would be dropped.
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
-// NeedsCopy reports whether it is necessary to read the full manifest of one of a server's active
-// vbuckets, because it may differ from the engine's manifest. The caller passes the uid of that
-// vbucket's manifest, or 0 if the server has no active vbucket. The read is necessary in three
-// cases:
-//
-//   - The vbucket has a higher uid than any that the server is known to have received from the
-//     manager.
-//   - The vbucket has a higher uid than its engine, which means that the engine has forgotten its
-//     manifest in a restart.
-//   - Some server isn't known to have the latest stored manifest. That server may have had
-//     different contents under the same uid. This vbucket may have replicated those contents before
-//     it was promoted.
+// NeedsCopy reports whether the manifest of one of a server's active vbuckets has to be read in
+// full, because it may differ from the engine's manifest. The caller passes the uid of that
+// vbucket's manifest, or 0 if the server has no active vbucket.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
+	// While any server is behind the store, equal uids don't prove equal contents: this vbucket may
+	// once have replicated a different manifest from that server.
 	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
-// confirmed returns the record to store after its manifest has been sent. It takes all of the
-// bucket's servers, followed by those that have accepted the manifest. The new record shows the
-// latter as up to date, and no longer lists the changes that every server has received.
+// confirmed returns the record to store after its manifest has been sent. The first argument lists
+// all of the bucket's servers, and the second lists those that have accepted the manifest. Changes
+// that every server has now received are removed from the record.
 func (r Record) confirmed(servers, taken []string) Record {
 	seen, agreed := map[string]uint64{}, r.UID
 	for _, node := range servers {
@@ -223,7 +195,8 @@ type (
 		Key
 
 		UID uint64 `json:"uid"`
-		// Created is left out if it equals UID. Release 1.2 wrote neither Created nor Direct.
+		// Created and Direct store [change.created] and [change.isDirect]. A missing Created stands
+		// for the value of UID. Records written by release 1.2 have neither field.
 		Created *uint64 `json:"created,omitempty"`
 		Direct  bool    `json:"direct,omitempty"`
 	}

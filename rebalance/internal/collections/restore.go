@@ -10,8 +10,8 @@ import (
 // Applying it twice is harmless, because whatever is already as requested is skipped. It is sent to
 // the management port as JSON.
 type Restore struct {
-	// Whole is a complete manifest from the backup. It replaces the bucket's entries if the
-	// bucket's collections have never been changed, and is ignored otherwise.
+	// Whole is a complete manifest from the backup. It replaces the bucket's scopes and collections
+	// if those have never been changed, and is ignored otherwise.
 	Whole json.RawMessage `json:"whole,omitempty"`
 	Drop  []string        `json:"drop,omitempty"`
 	Add   []Addition      `json:"add,omitempty"`
@@ -24,8 +24,8 @@ type Restore struct {
 type Addition struct {
 	Name   string `json:"name"`
 	MaxTTL int64  `json:"max_ttl,omitempty"`
-	// IsOriginal means that the name comes unchanged from the backup. It is then accepted even if
-	// it is reserved for the system.
+	// IsOriginal means that Name is what the scope or collection was called in the backup.
+	// [Restore.Apply] then allows even a name that is reserved for the system.
 	IsOriginal bool `json:"original,omitempty"`
 }
 

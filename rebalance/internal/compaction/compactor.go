@@ -30,8 +30,9 @@ const (
 	// compactTimeout is how long a compaction may go without progress. It is long because a
 	// compaction may have to wait for the compactions of other buckets.
 	compactTimeout = 30 * time.Minute
-	// listTimeout is how long a node may take to list its files. The listing needs a fixed timeout,
-	// because its progress can't be distinguished from the reads of clients.
+	// listTimeout is the most time that a node may take to list its files. Stalls are normally
+	// detected by watching the node's disk reads, but reads for clients can make a stuck listing
+	// look busy.
 	listTimeout = 10 * time.Minute
 )
 
@@ -247,8 +248,8 @@ func (p *process) report(sum *outcome) {
 	p.Compacted(sum.Result)
 }
 
-// findFiles asks all servers of all buckets for their files. Those that don't answer are asked
-// again next time.
+// findFiles asks each bucket's servers for the sizes of their vbucket files, which show what needs
+// compacting. Servers that don't answer are left out.
 func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 	docs, err := p.Buckets.List(ctx)
 	if err != nil {

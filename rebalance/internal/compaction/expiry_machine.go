@@ -20,18 +20,18 @@ const (
 	// sampleInterval is the minimum time between two trial compactions (samples) of a bucket on a
 	// node.
 	sampleInterval = 5 * time.Minute
-	// sampleRate limits the average cost of compacting files as samples, in bytes of live data per
-	// second. After a large sample, the next one is delayed accordingly.
+	// sampleRate limits the average cost of the trial compactions that look for expired documents,
+	// in bytes of live data per second. After a large file, the next trial is delayed accordingly.
 	sampleRate = 256 << 10
 )
 
 // expiryMachine chooses which of a bucket's files on one node to compact in order to get rid of
-// expired documents. It compacts one file at a time as a sample, and the other actives too if the
-// sample shrinks enough.
+// expired documents. It compacts the file of one active vbucket as a trial. If that removes enough
+// data, it compacts the files of the other active vbuckets too.
 type expiryMachine struct {
-	// vb is the vbucket whose file was last compacted as a sample, and data is the size of that
-	// file's live data beforehand. The size is reset to 0 once the sample has triggered the
-	// compaction of the other actives. It is also 0 before the first sample.
+	// vb is the vbucket of the latest trial compaction, and data is the size of its live data
+	// before that compaction. The size is 0 before the first trial, and once a trial has led to
+	// compacting the other vbuckets.
 	vb   uint16
 	data uint64
 	// due is the time for the next sample.

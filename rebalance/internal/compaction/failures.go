@@ -57,9 +57,8 @@ func (f *failures) record(file compactFile, err error) {
 	f.byFile[file] = Failure{file.Node, file.VB, err, f.byFile[file].times + 1}
 }
 
-// retain takes a new listing of the files, and forgets the failures of those that no longer need a
-// compaction, for example because they were rebuilt. The second argument is the fragmentation
-// threshold for buckets that don't set their own.
+// retain forgets the failed compactions of files that, according to the given listing, no longer
+// need compacting. The threshold applies to buckets that don't set their own.
 func (f *failures) retain(listed []found, threshold int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

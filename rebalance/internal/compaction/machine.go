@@ -19,7 +19,7 @@ type machine struct {
 	free map[bucketOnNode]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed map[compactFile]bool
-	// lastTicket is the highest ticket that any wave has been given.
+	// lastTicket is the highest queue number handed out so far: see [wave.ticket].
 	lastTicket int
 }
 
@@ -56,7 +56,8 @@ type (
 		bucketOnNode
 		VB uint16
 	}
-	// noRoom means that a file is left as it is, because the disk lacks room for its copy.
+	// noRoom means that a file isn't compacted, because there is too little disk space for the new
+	// file that a compaction writes.
 	noRoom struct{ compactFile }
 	// waveEnded means that the compactions of a bucket on a node have ended.
 	waveEnded struct{ bucketOnNode }
@@ -79,7 +80,7 @@ func isFragmented(f kv.FileSize, threshold int) bool {
 // clients keep writing meanwhile.
 func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 
-// isIdle reports whether no wave is running for the given bucket and node.
+// isIdle reports whether the given bucket has no compactions running or waiting on the given node.
 func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
 // handleFilesListed takes the file sizes of a bucket on a node, and starts a batch of compactions

@@ -21,10 +21,9 @@ var purgeNothing = time.Unix(1, 0)
 // tombstone, its copy has to start again from zero. A copy that is being built is most at risk,
 // because its stream may resume among the oldest changes. So nothing is purged during a rebalance.
 //
-// Normally a compaction purges the tombstones that are older than the bucket's tombstone lifetime.
-// But after a rebalance or a failover, the cutoff is frozen for one such lifetime. With a lifetime
-// of three days, for example, the compactions of the next three days only purge tombstones that
-// were already three days old when the map changed.
+// Streams also have to resume after a rebalance or a failover, so purging is then held back for one
+// tombstone lifetime. With a lifetime of three days, for example, the compactions of the next three
+// days only purge tombstones that were already three days old when the map changed.
 
 // purges records, by bucket name, when each bucket's map last changed. Tombstones are kept for
 // longer after such a change: see [purges.before]. A newly started manager doesn't know the time of
@@ -39,7 +38,8 @@ type mapChange struct {
 	at          time.Time
 }
 
-// after returns a copy of p, updated with the current maps of the buckets in docs.
+// after returns an updated copy of p for the given buckets. If a bucket is new, has a different
+// map, or has begun or ended a rebalance, its time of last change becomes the given time.
 func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	next := purges{}
 	for _, doc := range docs {

@@ -34,7 +34,7 @@ type Comparer struct {
 		IsPersisting(node string) bool
 		Node(name string) health.Node
 	}
-	// Engines is only used for queries.
+	// Engines sends commands to the engines. The Comparer only sends commands that change nothing.
 	Engines enginecmd.Send
 	Access  func(node string, certificate bool) (engine.Access, bool)
 	// Findings gets the results of all comparisons of documents.

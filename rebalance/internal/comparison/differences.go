@@ -27,9 +27,8 @@ type comparedPair struct {
 }
 
 // bestCopy returns the node whose copy is at least as good as all other copies of a vbucket, or ""
-// if that is not known. It is only known if the copies differ in nothing but expiries. Engines may
-// shorten an expiry, but never extend it, so the later expiry is the right one. The function
-// compare is called to decide between replicas that both have later expiries than the active.
+// if it can't tell. It can only rank copies that differ in nothing but expiries. Engines may
+// shorten an expiry but never extend it, so the later expiry is the right one.
 func bestCopy(pairs []comparedPair, compare func(verify.Replica) (verify.Result, error)) string {
 	var rivals []comparedPair
 	for _, p := range pairs {
@@ -44,6 +43,8 @@ func bestCopy(pairs []comparedPair, compare func(verify.Replica) (verify.Result,
 		return pairs[0].Active
 	}
 	for _, p := range rivals {
+		// Several replicas may have later expiries than the active, so compare them with each
+		// other.
 		mayOutlive := func(other comparedPair) bool {
 			if other.Node == p.Node {
 				return false

@@ -22,10 +22,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// documentsAtOnce is how many vbuckets have their documents compared at the same time.
+// documentsAtOnce limits how many document-by-document comparisons of vbuckets run at a time.
 const documentsAtOnce = 2
 
-// MaxTTLs returns the limits that are in force in a bucket.
+// MaxTTLs returns the maximum document lifetimes that are set for a bucket and its collections.
 func (c *Comparer) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits maxttl.Limits, err error) {
 	config, err := c.BucketConfig(ctx, doc.Name)
 	if err != nil {

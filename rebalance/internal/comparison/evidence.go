@@ -25,7 +25,7 @@ type examination struct {
 	vb    uint16
 	chain vbmap.Chain
 	pairs []comparedPair
-	// The field before has the finding that the vbucket had before its copies were read.
+	// before is the vbucket's stored [findings.Finding] from the time before this examination.
 	before findings.Finding
 }
 
@@ -34,11 +34,9 @@ func (e *examination) isUnreadable(node string) bool {
 	return wasRead && !isReadable
 }
 
-// readsAlone reports whether a vbucket's active has to be checked for unreadable documents on its
-// own, even if there is no replica to compare it with. That is necessary if the active was found
-// unreadable before, or if it has no replicas. Missing replicas may themselves be a sign of damage,
-// because none can be built from an unreadable active. An active whose node isn't up is not
-// checked.
+// readsAlone reports whether a vbucket's active copy should be read by itself, to look for
+// unreadable documents. Apart from known damage, a lack of replicas is grounds for suspicion,
+// because no replica can be built from an unreadable active.
 func (c documentCheck) readsAlone(chain vbmap.Chain, before findings.Finding) bool {
 	isSuspect := len(chain.Members()) == 1 || before.IsUnreadable(chain.Active())
 	return isSuspect && c.Health.Node(chain.Active()).State == cluster.NodeUp
@@ -103,18 +101,17 @@ func (c documentCheck) examine(
 	return e
 }
 
-// lacking checks whether a readable copy is missing documents that an unreadable copy still lists.
-// That happens if an old engine has built the one from the other, and silently skipped what it
-// couldn't read. Only keys are compared. The result is empty unless exactly one of the active and
-// the replica is unreadable.
+// lacking looks for keys that a damaged copy has, but an intact copy lacks. A damaged copy may
+// still list the keys of documents whose values it can't read. Old engines silently skip such
+// documents when they build a replica.
 //
-// The damage may affect the unreadable copy's keys too. So errors are ignored, and so are keys that
-// only the readable copy has.
+// The result is empty unless exactly one of the two copies is damaged.
 func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Replica) verify.Result {
 	hasOneReadable := (e.isUnreadable(r.Active) && e.Readable[r.Node]) || (e.isUnreadable(r.Node) && e.Readable[r.Active])
 	if !hasOneReadable {
 		return verify.Result{}
 	}
+	// The damage may affect the keys too. So ignore errors, and keys that only the intact copy has.
 	keys, err := c.compareKeys(ctx, r)
 	if err != nil {
 		return verify.Result{}
@@ -186,12 +183,12 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 	})
 }
 
-// ReadCopy reads a copy in full, and records in the findings whether it is readable. It returns nil
-// if the copy is readable.
+// ReadCopy checks that a node's copy of a vbucket is fit to be kept in place of the other copies.
+// It reads the copy in full, and records in c.Findings whether it is readable.
 //
-// If the copy is unreadable, the vbucket's other copies are read too. If one of those other copies
-// is good, or may be good, ReadCopy fails with [cluster.ErrCopiesInDoubt]. If none is better than
-// the unreadable copy, ReadCopy returns nil. Any other error means that the answer is unknown.
+// An unreadable copy passes only if no other copy is better. If another copy is good, or may be
+// good, ReadCopy fails with [cluster.ErrCopiesInDoubt]. Any other error means that the answer is
+// unknown.
 func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
 	isReadable, err := documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map)}.isReadable(ctx, node, vb)
 	if err != nil {

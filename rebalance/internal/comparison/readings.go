@@ -19,18 +19,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// Clients keep writing during a comparison, so a single reading of a copy proves nothing. This file
-// reads the copies again until a difference, or a failure to read, has either gone away or is
-// proved. Package verify explains why that is enough.
+// Clients keep writing during a comparison, so a difference or a read error that is seen once may
+// be transient. This file reads the copies several times, and only reports what persists. Package
+// verify explains why that is enough.
 
 const (
-	// documentRounds is how many times the copies must be read, with the same fault each time,
-	// before that fault counts as proved.
-	//
-	// The first round only narrows the search: most of the differences that it finds are writes
-	// that were still on their way to the replica. The second round follows without waiting for the
-	// replica. The replica then has to catch up with its active, and a difference is proved if the
-	// third round still finds it.
+	// documentRounds is how many times in a row a difference or a read error must be seen before it
+	// is reported. Most early differences are writes that are still on their way, so the replica
+	// has to catch up with its active before the last comparison.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
 	rereadInterval = 250 * time.Millisecond
@@ -54,9 +50,9 @@ type readings struct {
 	positions map[string]enginecmd.Position
 }
 
-// beginReadings begins a series of readings. The context that it returns ends if the copy on any of
-// the nodes in the argument holders changes its history, for example by a rollback. Otherwise a
-// stream would wait for a seqno that the copy no longer has.
+// beginReadings prepares to read a vbucket's copies on the given nodes several times. The returned
+// context is cancelled if one of those copies changes its history, for example by a rollback. A
+// read could otherwise keep waiting for a seqno that the copy no longer has.
 func (c documentCheck) beginReadings(ctx context.Context, vb uint16, holders ...string) (_ context.Context, _ *readings, done func()) {
 	s := &readings{documentCheck: c, vb: vb, positions: map[string]enginecmd.Position{}}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -74,8 +70,8 @@ func (c documentCheck) beginReadings(ctx context.Context, vb uint16, holders ...
 	}
 }
 
-// highSeqno returns the high seqno of a node's copy. It fails if the copy has changed its history
-// since the last call.
+// highSeqno returns the high seqno of a node's copy. It fails if the copy's vbucket UUID has
+// changed, or its high seqno has decreased, since the last call.
 func (s *readings) highSeqno(ctx context.Context, node string) (uint64, error) {
 	s.mu.Lock()
 	was, isKnown := s.positions[node] // before the query, so that it is the older answer
@@ -137,10 +133,10 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 	return docs, done, nil
 }
 
-// noteStuck takes the error from reading a copy, and reports whether that error means that the
-// node's disk is stuck or too slow. If the disk is only slow, and the caller will try again,
-// noteStuck sets metSlowDisk. Otherwise it remembers the error, so that the node's other copies
-// aren't read.
+// noteStuck reports whether an error from reading a copy is a timeout caused by the node's disk. It
+// normally remembers such an error, so that the node's other copies aren't read. But if the disk is
+// still making progress and the caller can retry, it sets [documentCheck.metSlowDisk] to ask for a
+// retry instead.
 func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
 	if c.metSlowDisk != nil && errors.Is(err, vbstream.ErrNotPersisted) && c.Health.IsPersisting(node) {
 		c.metSlowDisk.Store(true)

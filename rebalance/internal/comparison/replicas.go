@@ -148,7 +148,7 @@ func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 	return d
 }
 
-// rootCause returns the text of an error without the name of the node.
+// rootCause returns the message of the innermost error that err wraps, or "no answer" for nil.
 func rootCause(err error) string {
 	causes := append([]string{"no answer"}, cluster.Causes(err)...)
 	return causes[len(causes)-1]

@@ -46,10 +46,9 @@ func ofBucket(c cluster.Condition, bucket string, vbuckets int, format string, a
 	return cluster.Unmet{Condition: c, Bucket: bucket, VBuckets: vbuckets, Reason: bucket + fmt.Sprintf(format, args...)}
 }
 
-// unsettled checks what [cluster.Settled] requires beyond health and balance. It returns an entry
-// for each failed-over node, for each stopping node, and for an open maintenance window.
-// Failed-over nodes have to be checked here, because the other two conditions ignore them once they
-// are out of the maps.
+// unsettled returns the reasons why [cluster.Settled] doesn't hold, other than those that
+// [cluster.Healthy] and [cluster.Balanced] cover. Failed-over nodes are among them, because those
+// conditions ignore a node that is no longer in any vbucket map.
 func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, m := range s.Members {
 		if m.Membership != cluster.Active {
@@ -74,7 +73,8 @@ func Busy(s cluster.Status) []cluster.Unmet {
 }
 
 // NotUp lists what would keep a rebalance from working: active members that are not up or whose
-// agents aren't connected, and buckets that are held.
+// agents aren't connected, and buckets that the manager refuses to change (see
+// [cluster.BucketStatus].Hold).
 func NotUp(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, member := range s.Members {
 		up := slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool {
@@ -220,7 +220,8 @@ func count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// Unserving says why clients cannot use all of a bucket.
+// Unserving returns the reasons why some or all of a bucket's vbuckets may be unavailable to
+// clients.
 func Unserving(s cluster.Status, b cluster.BucketStatus) []cluster.Unmet {
 	switch n := b.Map.Lost + Unreachable(s, b); {
 	case b.Hold != "":

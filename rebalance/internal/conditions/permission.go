@@ -38,11 +38,11 @@ var lasting = []cluster.WarningKind{
 	cluster.WarningCertificate, cluster.WarningUnchecked, cluster.WarningUnpersisted,
 }
 
-// Obstacles lists what keeps the caller from getting permission to stop, as far as the cluster's
-// status shows it.
+// Obstacles lists the problems in the cluster's status that keep a node from getting permission to
+// shut down.
 //
-// It ignores the stops of other nodes, and empty slots in the chains. The status doesn't show
-// whether the caller has caused those itself, so the healing package checks them instead.
+// It ignores other nodes that are stopping, which package healing checks instead. The same goes for
+// missing replicas, because the status doesn't show whether this node is their cause.
 func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s)
 	if c.HasBegun {
@@ -55,9 +55,8 @@ func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	return slices.DeleteFunc(unmet, func(u cluster.Unmet) bool { return u.Node == c.Node })
 }
 
-// excuse filters a bucket's status for a node that asks for permission to stop. It removes the
-// problems that are no reason to refuse: those of that node itself, and those that wouldn't go away
-// however long the node waited.
+// excuse returns a bucket's status without the problems that shouldn't delay the shutdown of
+// c.Node. Those are the node's own problems, and problems that waiting wouldn't cure.
 func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
 	isOnlyOwn := func(p cluster.HealthProblem) bool { return slices.Equal(p.Nodes, []string{c.Node}) }
 	b.Problems, b.ProblemDetails = nil, slices.DeleteFunc(slices.Clone(ProblemsOf(b)), isOnlyOwn)
@@ -66,10 +65,9 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// Once the node has begun to hand over, ignore the counts of moving and out-of-sync vbuckets.
-	// The handover's own moves may be the cause, and the counts don't show which node is behind.
-	// This is safe, because the handover doesn't end until the copies on all other nodes have
-	// caught up.
+	// Once the node has begun to hand its vbuckets over, moving and out-of-sync vbuckets don't
+	// block its shutdown, because the handover itself may cause them. This is safe, because the
+	// handover doesn't end until the copies on all other nodes have caught up.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}
@@ -85,19 +83,16 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 	return b
 }
 
-// excuseClientProblems looks at the problems that keep new clients from connecting, and returns
-// those that are a reason to refuse the node permission to stop.
-//
-// If the node has such a problem itself, problems of the same kind on other nodes are ignored too.
-// Otherwise, if all certificates expired together, no machine could reboot to get a new one.
-//
-// Once the node is failed over, as it is at the end of its handover, nothing is returned. The
-// status then no longer shows which problems the node has, and its reboot can't make things worse
-// for clients.
+// excuseClientProblems filters the problems that keep new clients from connecting, and returns the
+// ones that should still block the shutdown of c.Node.
 func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
+	// Rebooting a failed-over node can't make things worse for clients, and the status no longer
+	// shows which problems that node has.
 	if slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.FailedOver }) {
 		return nil
 	}
+	// Ignore every kind of problem that the node has itself, on all nodes. Otherwise, if all
+	// certificates expired together, no machine could reboot to get a new one.
 	isOwn := map[cluster.ProblemKind]bool{}
 	for _, p := range s.ClientProblems {
 		isOwn[p.Kind] = isOwn[p.Kind] || slices.Contains(p.Nodes, c.Node)
@@ -105,7 +100,7 @@ func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
 	return slices.DeleteFunc(slices.Clone(s.ClientProblems), func(p cluster.HealthProblem) bool { return isOwn[p.Kind] })
 }
 
-// warnings lists the problems that a status shows although the cluster may be settled.
+// warnings lists the problems in a status that block a shutdown even if [cluster.Settled] holds.
 func warnings(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, n := range s.Nodes {
 		if n.Problem != "" {

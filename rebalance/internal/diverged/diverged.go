@@ -19,16 +19,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Saver writes diverged changes to files, and stores a [Mark] for each such copy.
+// Saver writes to files the changes that only one copy of a vbucket has. It also keeps a [Mark] in
+// the store for each copy whose changes it saves.
 type Saver interface {
 	Marks(ctx context.Context, bucket string) ([]Mark, error)
 	KeepMarks(ctx context.Context, bucket string, marks []Mark) error
-	// Save returns once the changes are on disk. If saving isn't set up, it returns
-	// [ErrCannotSave], even when called without tails.
+	// Save writes the requested changes of a node's copies to disk, and waits until they are there.
+	// If saving isn't set up, it returns [ErrCannotSave], even for an empty request.
 	Save(ctx context.Context, node string, what workercmd.Save) error
 }
 
-// ErrCannotSave means that a node's changes can't be saved until its setup changes.
+// ErrCannotSave means that a node's diverged copies can't be saved until an operator steps in, for
+// example by configuring a folder for them.
 var ErrCannotSave = errors.New("saving diverged changes is not set up")
 
 // Mark is a note in the store that a copy is diverged, and that its changes are being saved or have
@@ -72,7 +74,7 @@ func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[
 	return err
 }
 
-// Node is a node with diverged copies.
+// Node is a node whose copies of some vbuckets have changes that no other copy has.
 type Node struct {
 	Name   string
 	Copies map[uint16]workercmd.Copy

@@ -45,8 +45,8 @@ func (c Publish) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, to.SetClusterConfig(ctx, c.Bucket, c.Epoch, c.Revision, c.Config)
 }
 
-// OldMapError means that the engine already has a newer map. Engines themselves would accept the
-// older one.
+// OldMapError means that [Publish] has refused to send a map, because the engine already has a
+// newer one. Publish has to check this, because an engine would accept the outdated map.
 type OldMapError struct {
 	Bucket string
 	// Epoch and Revision are the version of the map that was refused.

@@ -28,7 +28,7 @@ type Engine struct {
 	// Publishing serialises changes to the maps that the engine gives clients, so that an older map
 	// never replaces a newer one. It is nil if only one manager can publish maps.
 	Publishing *KeyedLock
-	// Meter is nil unless the command runs on the engine's machine.
+	// Meter measures the engine's machine. It is nil unless this process runs on that machine.
 	Meter *hoststat.Meter
 }
 
@@ -96,7 +96,7 @@ const (
 	reads effect = iota
 	changes
 	// replacesBucket is for commands that create, empty or delete a whole bucket. They run one at a
-	// time, because one may still be running after its sender has gone.
+	// time, so that a new command can't overlap with one whose sender has given up waiting.
 	replacesBucket
 )
 

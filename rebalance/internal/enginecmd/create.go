@@ -23,9 +23,8 @@ import (
 type Create struct {
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
-	// HasManifest means that Config includes the bucket's collections manifest. It isn't sent to
-	// agents. The manager uses it to hold the command back while the stored manifest may be
-	// outdated.
+	// HasManifest means that Config includes the bucket's collections manifest. This flag is only
+	// for the manager, which holds the command back while the stored manifest may be outdated.
 	HasManifest bool `json:"-"`
 }
 
@@ -48,8 +47,8 @@ type Created struct {
 const (
 	// createInterval is the time between two attempts to create or select a bucket.
 	createInterval = 50 * time.Millisecond
-	// createTimeout limits how long one command keeps trying, because the bucket may no
-	// longer be wanted.
+	// createTimeout limits how long one [Create] command retries after temporary failures. It is
+	// short so that the command can't go on to create a bucket long after its sender has given up.
 	createTimeout = time.Second
 )
 
@@ -85,8 +84,9 @@ func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) 
 	}
 	began := time.Now()
 	until := began.Add(createTimeout)
-	// The ID identifies one load of the bucket, so that restarts can be detected. Generate a new
-	// one for each attempt, because the engine may have restarted since the previous attempt.
+	// Give the bucket a random ID, which lets us detect later whether the engine has restarted.
+	// Each attempt needs a new ID, because the engine may have restarted since the previous
+	// attempt.
 	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewIncarnationID()+c.Config) })
 	if created.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !created.Found {
 		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {
@@ -127,9 +127,9 @@ func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began t
 	return "the engine could not create the bucket, and its log says why"
 }
 
-// read fills in the number of vbuckets and the published map of a bucket that already existed. With
-// these, the caller can check that it is the expected bucket, and not another one with the same
-// name.
+// read fills in the bucket's number of vbuckets and its published map, for a [Create] command that
+// has found the bucket already there. With these, the sender can check that it isn't another bucket
+// with the same name.
 func (c *Created) read(ctx context.Context, at Engine) error {
 	var unreadable error
 	err := at.Stats(ctx, "config", func(key, value string) {
@@ -214,13 +214,8 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 // Unload unloads a bucket from the engine, but keeps its files. It is needed if the bucket was
 // loaded while the disk was full, because the bucket then refuses clients until it is loaded again.
 //
-// Each load of a bucket has its own ID, and the field Load says which load to end. If that one has
-// already ended, the command succeeds without doing anything.
-//
-// The command uses a forced deletion, which the engine treats as a crash, so that the next load
-// adds new entries to the failover logs. The previous load should have added such entries, but
-// couldn't write them to the full disk. After a clean shutdown the engine would add none, and would
-// continue the histories from before the last crash.
+// A bucket gets a new ID each time that it is loaded. The command does nothing unless the current
+// ID equals the field Load.
 type Unload struct {
 	Bucket string `json:"bucket"`
 	Load   string `json:"load"`
@@ -235,9 +230,11 @@ func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
 		return none, err
 	}
 	defer at.Reset() // the connection is left without a bucket
-	// Delete the bucket over the connection on which its ID was just checked. If the engine
-	// restarts meanwhile, that connection breaks, whereas a new connection would delete the freshly
-	// loaded bucket.
+	// Use the connection on which c.Load was just checked, because it breaks if the engine
+	// restarts. A new connection could reach a restarted engine, whose bucket must stay loaded.
+	//
+	// The engine treats this forced deletion as a crash, so it adds new failover log entries when
+	// it next loads the bucket. They replace the entries that it couldn't write to the full disk.
 	return none, pinned.DeleteBucket(ctx, c.Bucket)
 }
 

@@ -91,10 +91,9 @@ func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
 	return &livenessConn{KV: conn, engines: e, node: node}, err
 }
 
-// livenessConn implements [LivenessConn]. When it breaks, the pooled connections for commands to
-// the same engine are replaced too. They might not notice by themselves that the engine is gone,
-// because a machine can disappear without closing its sockets. They would then keep returning
-// cached answers from the old engine.
+// livenessConn implements [LivenessConn]. When it breaks, the pooled connections to the same engine
+// are replaced too. Those connections cache facts about the engine for as long as they stay open,
+// and a machine can disappear without closing its sockets.
 type livenessConn struct {
 	engineconn.KV
 	engines *Engines

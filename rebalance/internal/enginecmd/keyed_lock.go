@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// KeyedLock is a lock per bucket and node, which allows one attempt at a time. The lock must
-// outlive the actor process that uses it, because a crashed process may have left an attempt
-// running. The zero value is ready to use.
+// KeyedLock is a set of mutexes, one for each pair of bucket and node. It must outlive the actor
+// process that uses it, because work that a crashed process has started may still hold a mutex. The
+// zero value is ready to use.
 type KeyedLock struct {
 	mu    sync.Mutex
 	locks map[lockKey]*keyLock

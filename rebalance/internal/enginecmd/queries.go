@@ -126,7 +126,8 @@ func (c ReadPosition) Do(ctx context.Context, at Engine) (position Position, err
 	})
 }
 
-// ReadFiles asks for the sizes of the files that the engine does not compact on its own.
+// ReadFiles asks for the sizes of a bucket's vbucket files. The answer is empty unless the bucket
+// uses couchstore, the only storage backend that doesn't compact its files automatically.
 type ReadFiles struct{}
 
 // Do implements [Command].
@@ -148,8 +149,8 @@ type ReadGuest struct {
 }
 
 // Guest is the answer to [ReadGuest]. State is the bucket's state on the node, as
-// [engineconn.KV].BucketState returns it. If the node has nothing of the bucket but its published
-// map, Map is that map.
+// [engineconn.KV].BucketState returns it. If State is [engineconn.MapOnly], Map is the bucket's map
+// as the node gives it to clients.
 type Guest struct {
 	State string `json:"state,omitempty"`
 	Map   []byte `json:"map,omitempty"`
@@ -186,15 +187,17 @@ func (c ReadFeatures) Do(ctx context.Context, at Engine) ([]mcbp.Feature, error)
 // ReadManifest asks for the bucket's collections manifest, and for the uid of the manifest that an
 // active copy uses.
 type ReadManifest struct {
-	// Active is the vbucket of an active copy, nil if there is none.
+	// Active names any one vbucket that is active on the node, to stand for all of them. It is nil
+	// if the node has none.
 	Active *uint16 `json:"active,omitempty"`
 }
 
 // Manifest is the answer to [ReadManifest].
 type Manifest struct {
 	kv.Manifest
-	// Copies is the uid of the manifest that the requested active vbucket uses. Unlike the engine's
-	// own manifest, a vbucket's manifest survives a restart.
+	// Copies is the manifest uid of the node's vbucket copies, as read from the vbucket in
+	// [ReadManifest.Active]. Unlike the engine's own manifest, a vbucket's manifest survives a
+	// restart.
 	Copies uint64 `json:"copies,omitempty"`
 }
 
@@ -252,7 +255,8 @@ type ReadAdmission struct{}
 // Admission is the answer to [ReadAdmission].
 type Admission struct {
 	Admits bool `json:"admits"`
-	// Load is the ID of the bucket's incarnation, if it has one.
+	// Load is an ID that changes each time the engine loads the bucket from disk. It is empty if
+	// the bucket has no such ID.
 	Load string `json:"load,omitempty"`
 	// DurableReplicas is the maximum number of replicas with which the engine accepts durable
 	// writes, or 0 if the engine doesn't report it.

@@ -39,8 +39,9 @@ func (c Demote) Do(ctx context.Context, at Engine) (active []uint16, err error) 
 // ParallelVBuckets is how many vbuckets are changed at once.
 const ParallelVBuckets = 32
 
-// EachVBucket calls f for every item, up to [ParallelVBuckets] at a time, until fence ends. It
-// returns failures as a *dcp.ApplyError.
+// EachVBucket calls f for every item, up to [ParallelVBuckets] at a time. Each call returns the
+// item's vbucket and an error, and the errors are collected in a *dcp.ApplyError. Once the context
+// ends, EachVBucket starts no more calls, but waits for the running ones.
 func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, error)) error {
 	var (
 		group  task.ErrGroup
@@ -74,8 +75,8 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 // no effect if traffic is already disabled, as it is after a restart.
 type Shut struct{}
 
-// HasShut is the answer to [Shut]. It reports whether clients were admitted before the command and,
-// if they were, the bucket's incarnation and copies.
+// HasShut is the answer to [Shut]. Admitted reports whether traffic was enabled before the command.
+// If it was, Copies has the states of the node's vbuckets. Load is the ID to pass in [Admit.Load].
 type HasShut struct {
 	Load     string                    `json:"load,omitempty"`
 	Admitted bool                      `json:"admitted,omitempty"`
@@ -103,13 +104,12 @@ type Admit struct {
 	// any other active or pending copy, because clients could write to that copy. If Own is nil,
 	// nothing is checked.
 	Own []uint16 `json:"own"`
-	// Load guards against a restart between disabling traffic and enabling it again. Each load of
-	// the bucket from disk has its own ID, and the command fails unless the current ID is this one.
-	// If Load is empty, the ID isn't checked.
+	// Load, if not empty, is the ID that the bucket got when the engine last loaded it. Admit fails
+	// if the ID has changed, because the engine has then restarted, and may have lost writes.
 	Load string `json:"load,omitempty"`
-	// UUIDs has the expected vbucket UUIDs for some of the actives in Own. The command fails if one
-	// differs, because the engine must have crashed. This check works even with agents or engines
-	// for which the check of Load doesn't.
+	// UUIDs has the expected vbucket UUIDs for some of the vbuckets in [Admit.Own]. The command
+	// fails if one differs, because the engine must have crashed. This is a fallback for agents and
+	// engines that don't support [Admit.Load].
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 
@@ -138,18 +138,16 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, at.EnableTraffic(ctx)
 }
 
-// Erase deletes the documents of a bucket that was flushed or deleted. The bucket must be loaded.
-// Clients are not admitted afterwards.
+// Erase deletes a node's documents of a bucket, in order to carry out a flush or a deletion of that
+// bucket. The node's engine must have the bucket loaded. Traffic is disabled afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
-	// These fields say what happens once the copies have been deleted:
+	// Delete asks for the bucket to be removed from this engine after its vbuckets are erased.
 	//
-	//   - If Delete is set, the bucket is also removed from this engine.
-	//   - If Deleted is set, the bucket has been deleted from the cluster, so its copies stay
-	//     deleted. Otherwise the bucket was flushed, and the copies are created again, empty and in
-	//     their old states.
-	//   - Actives lists the vbuckets that may be active again after a flush. Any other copy that
-	//     was active becomes dead.
+	// Deleted distinguishes a deletion of the bucket from a flush. A flush creates the vbuckets
+	// again, empty and in their old states.
+	//
+	// Actives lists the vbuckets that may stay active after a flush. Other actives become dead.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`
@@ -176,8 +174,8 @@ func (c Erase) Do(ctx context.Context, at Engine) (result Erased, err error) {
 	}
 	remove := server.DeleteBucket
 	if !c.Deleted && result.Copies > 0 {
-		// The new, empty copies must reach the disk. If they were missing when the bucket is next
-		// loaded, the manager would report their vbuckets as lost.
+		// Unlike DeleteBucket, CloseBucket first writes the new, empty copies to disk. If they were
+		// missing when the bucket is next loaded, the manager would report their vbuckets as lost.
 		remove = server.CloseBucket
 	}
 	if err = remove(ctx, c.Bucket); errors.Is(err, mcbp.StatusKeyNotFound) {
@@ -186,8 +184,8 @@ func (c Erase) Do(ctx context.Context, at Engine) (result Erased, err error) {
 	return result, err
 }
 
-// empty deletes all copies. Copies of a flushed bucket are created again in the same state, without
-// documents.
+// empty deletes all of the bucket's vbuckets on the engine. If the command is for a flush rather
+// than a deletion of the bucket, it then creates them again without documents.
 func (c Erase) empty(ctx context.Context, at Engine) (result Erased, err error) {
 	if at.KV, result.Load, err = at.Pin(ctx); err != nil {
 		return result, err

@@ -11,19 +11,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Connections tracks open connections, so that they can reconnect at once when their
-// node comes back.
+// Connections tracks a set of connections to engines, so that broken ones can reconnect as soon as
+// their node comes back.
 type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
-	// shut is incremented whenever any of these connections disables a bucket's traffic. That
+	// shut counts how often a tracked connection has disabled a bucket's traffic. Each increment
 	// invalidates every connection's cached knowledge that traffic is enabled: see [admission].
 	shut atomic.Int64
-	// loaded maps a [bucketOn] to its [loadedSeqnos]: the seqnos that the active copies had on disk
-	// when a restarted engine loaded them. Sending a collections manifest can make the engine
-	// forget these seqnos (see loaded.go), so they are saved here first. An entry is removed when
-	// the bucket's traffic is enabled, or when the bucket is deleted.
+	// loaded holds the results of [LoadedSeqnos] that [sessionKV.SetManifest] has saved. Its keys
+	// have type [bucketOn], and its values [loadedSeqnos]. An entry is removed when the bucket's
+	// traffic is enabled, or when the bucket is deleted.
 	loaded sync.Map
 
 	mu sync.Mutex

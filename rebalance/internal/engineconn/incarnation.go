@@ -14,17 +14,20 @@ import (
 // every incarnation an ID, which the engine keeps as the bucket's "uuid" setting. All connections
 // to a bucket close when it is unloaded, so the ID only has to be read once per connection.
 
-// incarnationPrefix begins each of our IDs. A uuid without it was set by another manager, which may
-// use the same uuid again after a restart, so it doesn't identify an incarnation.
+// incarnationPrefix begins every bucket uuid that [NewIncarnationID] generates. A uuid without the
+// prefix was set by another manager, and may stay the same across restarts, so it can't be used to
+// detect them.
 const incarnationPrefix = "load-"
 
 // NewIncarnationID returns the parameter for CREATE_BUCKET that gives the incarnation a fresh ID.
 func NewIncarnationID() string { return "uuid=" + incarnationPrefix + rand.Text() + ";" }
 
-// ErrRestarted means that a command relies on an earlier incarnation of the bucket.
+// ErrRestarted means that the engine may have loaded the bucket from disk again since a command was
+// prepared. Its copies may then have lost changes that their replicas still have.
 var ErrRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
 
-// knownIncarnation caches the incarnation ID that was read over a connection.
+// knownIncarnation caches a bucket's ID from [NewIncarnationID], together with the connection over
+// which the ID was read.
 type knownIncarnation struct {
 	client *kv.Client
 	id     string

@@ -9,31 +9,27 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file finds out the last seqno that each active copy had in its file when a restarted engine
-// loaded it. The copy's high seqno doesn't show that, because the engine changes its actives even
-// before it admits clients.
+// This file finds out the last seqno that each active copy had on disk when a restarted engine
+// loaded it. The copy's high seqno may already be higher, for example because creating a collection
+// takes a seqno.
 //
-// Normally the wanted seqno is the start of the copy's first checkpoint in memory. But later
-// changes can push that checkpoint out of memory, which is called displacing it. A few new
-// collections are enough for that, and they arrive in two ways:
+// Normally the answer is the start of the copy's first checkpoint. But a few new collections are
+// enough to push that checkpoint out of memory, so there are two fallbacks:
 //
-//   - The warm-up creates the collections that a copy lacks. Before it does so, it begins a new
-//     failover log branch at the end of the file, as it does after any crash. So the failover log
-//     has the wanted seqno.
-//   - We send a manifest after the warm-up. That begins no branch, so we read the seqnos, and
-//     remember them, before we send the manifest.
+//   - Before we send a manifest, we read the seqnos and save them.
+//   - Otherwise we use the newest entry of the failover log. The warm-up adds an entry at the last
+//     seqno on disk after a crash, and before it creates any missing collections.
 //
-// If anything else displaces the checkpoint after a clean stop, we use the start of the newest
-// failover log branch, which may be lower than the last seqno in the file. A seqno that is too low
-// is safe. The copy then seems to share less history with its replicas than it does, so it is never
-// taken for a copy that has all their changes.
+// In other cases that entry may be older, so the answer is too low. That is safe: the copy seems to
+// share less history with its replicas than it does, so it is never mistaken for a copy that has
+// all their changes.
 
 // LoadedSeqnos returns, for each active copy, the last seqno that was in its file when the engine
 // loaded it. If the exact seqno can no longer be determined, it returns a lower one. The result is
-// nil if the engine doesn't list its checkpoints.
+// nil if the engine doesn't offer checkpoint statistics, from which the seqnos are derived.
 //
-// The connection must come from [KV].Pin, and the caller must already have read the states of the
-// copies.
+// The connection must come from [KV].Pin, and the states of the copies must have been read over it,
+// so that no restart can fall between the reads.
 func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
 	loaded, err = firstCheckpoints(ctx, bucket, copies)
 	if err == nil {
@@ -70,10 +66,9 @@ func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	return starts, err
 }
 
-// correctDisplaced fills the gaps that [firstCheckpoints] leaves for copies whose first checkpoint
-// is no longer in memory. For each of them, it uses the seqno that [sessionKV.SetManifest] has
-// saved, if there is one. Otherwise it uses the seqno of the newest entry in the copy's failover
-// log.
+// correctDisplaced fills in the seqnos that [firstCheckpoints] has left at 0, because the copy's
+// first checkpoint is no longer in memory. It prefers a seqno that was saved while the checkpoint
+// still existed, and falls back on the newest entry in the copy's failover log.
 func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	var remembered map[uint16]uint64
 	if s, ok := bucket.(sessionKV); ok {
@@ -100,13 +95,9 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	})
 }
 
-// correctInsideSnapshots corrects the result of [firstCheckpoints] for a special case: a replica
-// that was promoted in the middle of a DCP snapshot, and has taken no write since.
-//
-// The first checkpoint of such a copy begins at the start of that snapshot, and not at the end of
-// its file. The copy would therefore seem to have lost the changes in between, so its persisted
-// seqno is used instead. That seqno can't have risen since the file was loaded, because any write
-// to disk would have ended the snapshot.
+// correctInsideSnapshots corrects the result of [firstCheckpoints] for a replica that was promoted
+// in the middle of a DCP snapshot, and has taken no write since. For such a copy, that result is
+// the start of the snapshot, which is lower than the last seqno on disk.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {
@@ -119,6 +110,8 @@ func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv
 	}
 	return bucket.Stats(ctx, "vbucket-seqno", func(key, value string) {
 		if vb, ok := suspects[key]; ok && value == strconv.FormatUint(loaded[vb], 10) {
+			// The persisted seqno can't have risen since the file was loaded, because any write to
+			// disk would have ended the snapshot.
 			loaded[vb] = copies[vb].PersistedSeqno
 		}
 	})
@@ -170,8 +163,8 @@ func (s sessionKV) rememberSeqnos(ctx context.Context) error {
 }
 
 // rememberedSeqnos returns the result of [LoadedSeqnos] that [sessionKV.SetManifest] has saved for
-// this bucket and node. It returns nil if nothing was saved, or if it was saved for a different
-// load of the bucket than the one on this connection.
+// this bucket and node. It returns nil if nothing was saved, or if the engine may have reloaded the
+// bucket since.
 func (s sessionKV) rememberedSeqnos() map[uint16]uint64 {
 	found, _ := s.owner.loaded.Load(bucketOn{s.node, s.bucket})
 	loaded, _ := found.(loadedSeqnos)

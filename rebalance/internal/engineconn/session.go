@@ -169,7 +169,8 @@ func (s sessionKV) SetQuota(ctx context.Context, bytes int64) error {
 	return s.do(ctx, func(c *kv.Client) error { return c.SetQuota(ctx, bytes) })
 }
 
-// MapOnly means that a node has only the map of a bucket.
+// MapOnly is the bucket state that [KV].BucketState reports if a node has a bucket's map to give to
+// clients, but none of the bucket's data.
 const MapOnly = "map only"
 
 func (s sessionKV) BucketState(ctx context.Context, name string) (string, error) {

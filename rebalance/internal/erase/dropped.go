@@ -8,12 +8,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A pending flush or deletion is dropped if the store may be an older copy of itself, because the
-// nodes may have completed it since, and repeating it would delete new documents. But if a node has
-// really missed it, the old documents come back. This file makes sure that the operator finds out:
-// each dropped erasure is logged once, and is listed in the cluster's status.
+// If the store may have been restored from an older copy, its pending bucket flushes and deletions
+// are dropped, that is, abandoned. The nodes may have completed them since, and repeating them
+// would delete new documents.
+//
+// But a node that has really missed one keeps its old documents. So this file logs each dropped
+// flush or deletion once, and lists it in the cluster's status for the operator.
 
-// droppedRetention is how long a dropped erasure stays listed.
+// droppedRetention is how long an abandoned flush or deletion of a bucket stays in the cluster's
+// status.
 const droppedRetention = 7 * 24 * time.Hour
 
 // Forget drops a bucket's outstanding erasures. It may be called before [Eraser.Load].
@@ -23,23 +26,24 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	if err != nil || len(stored) == 0 {
 		return err
 	}
-	// List them as dropped first, so that a crash between the two writes can't hide them.
+	// Add the entries to the dropped list before removing them from the pending list, so that a
+	// crash in between can't lose them.
 	if err := e.changeDropped(ctx, func(dropped []store.Erasure) []store.Erasure { return append(dropped, stored...) }); err != nil {
 		return err
 	}
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withoutBucket(left, bucket) })
 }
 
-// Dropped returns the erasures that were dropped recently, oldest first. It omits the buckets that
-// have been flushed or deleted again since.
+// Dropped returns the bucket flushes and deletions that were recently abandoned before they were
+// complete, oldest first. It omits the buckets that have been flushed or deleted again since.
 func (e *Eraser) Dropped() []store.Erasure {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return unexpired(slices.Clone(e.dropped))
 }
 
-// changeDropped edits the stored list of dropped erasures. It also logs and timestamps the entries
-// that are new, and removes those that have expired.
+// changeDropped edits the stored list of abandoned bucket flushes and deletions. It also logs and
+// timestamps the entries that are new, and removes those that have expired.
 func (e *Eraser) changeDropped(ctx context.Context, edit func([]store.Erasure) []store.Erasure) error {
 	e.writing.Lock()
 	defer e.writing.Unlock()
@@ -62,9 +66,9 @@ func (e *Eraser) changeDropped(ctx context.Context, edit func([]store.Erasure) [
 	return nil
 }
 
-// logDropped uses the error level for two reasons. The documents that should have been erased may
-// come back unless an operator acts. And if a bucket is adopted while no manager is running, only
-// errors are shown.
+// logDropped logs that a flush or deletion of a bucket was abandoned. It uses the error level,
+// because the old documents may come back unless an operator acts, and because some commands show
+// only errors.
 func (e *Eraser) logDropped(erasure store.Erasure) {
 	e.Log.With("part", "eraser", "bucket", erasure.Bucket).Error("erasure_not_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }

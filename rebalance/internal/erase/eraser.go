@@ -31,10 +31,11 @@ type Options struct {
 	// EndReplications ends the replications into a node. They would fill its emptied copies again,
 	// from nodes that still have the old documents.
 	EndReplications func(ctx context.Context, bucket, node string) error
-	// Emptied is called after a flush has emptied the copies of a node that wasn't admitting
-	// clients at the time, for example because its engine had just restarted.
+	// Emptied is called after a flush has emptied a node whose traffic was disabled, as it is after
+	// a restart. It must record this, so that the missing documents aren't later blamed on a crash.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
-	// Losing is called before an erasure causes a possible loss, and must store that loss.
+	// Losing is called before a delayed flush empties a node that may have accepted new writes in
+	// the meantime. It must store the given report that those writes may be lost.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	// Changed is called to have a bucket's map published to the nodes again.
 	Changed func(bucket string)
@@ -93,14 +94,16 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	if !slices.ContainsFunc(e.Dropped(), func(x store.Erasure) bool { return x.Bucket == erasure.Bucket }) {
 		return nil
 	}
-	// The new erasure also removes whatever a dropped one has left behind.
+	// The new flush or deletion also removes the documents that an abandoned one has left behind,
+	// so stop reporting the abandoned one.
 	return e.changeDropped(ctx, func(dropped []store.Erasure) []store.Erasure { return withoutBucket(dropped, erasure.Bucket) })
 }
 
-// Flushed must be called before a flush is reported as done. The caller lists the nodes that may be
-// serving clients, and Flushed records which of them have missed the flush so far. Such a node may
-// accept new writes, and those are deleted too when the node is finally emptied. The record makes
-// sure that this is reported as a possible loss.
+// Flushed records which nodes may still be serving clients although they have missed a flush. It
+// must be called before the flush is reported as done, with all the nodes that may be serving.
+//
+// When such a node is finally flushed, its newer writes are deleted too, and are reported as a
+// possible loss.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -116,14 +119,10 @@ func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) 
 	})
 }
 
-// withErasure adds a flush or a deletion to the list of pending erasures, and avoids duplicate
-// work:
-//
-//   - A deletion makes the bucket's pending flushes unnecessary. They are removed, and their nodes
-//     are added to the deletion.
-//   - If a node already has a pending erasure for a bucket of the same name, that will empty the
-//     node anyway, so the node is left out of the new erasure.
+// withErasure adds a flush or deletion of a bucket to the list of pending ones. It merges
+// overlapping entries, so that no node has to erase the bucket twice.
 func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
+	// A deletion replaces the bucket's pending flushes, and takes over their lists of nodes.
 	if added.Deleted {
 		left = slices.DeleteFunc(left, func(other store.Erasure) bool {
 			includes := other.Bucket == added.Bucket && other.UUID == added.UUID
@@ -133,6 +132,7 @@ func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
 			return includes
 		})
 	}
+	// Leave out the nodes that already have to erase a bucket of this name.
 	for i, other := range left {
 		if other.Bucket == added.Bucket {
 			left[i].Serving = nil // their writes up to now are meant to be erased
@@ -152,8 +152,8 @@ func (e *Eraser) change(ctx context.Context, edit func([]store.Erasure) []store.
 	return err
 }
 
-// Error means that a node's copies of a bucket must not be used, because it still has flushed or
-// deleted documents.
+// Error means that a node's copies of a bucket must not be used, because the node has yet to carry
+// out a flush or deletion of that bucket.
 type Error struct {
 	Deleted bool
 	Err     error
@@ -191,8 +191,8 @@ func (e *Eraser) next(bucket, node string) *store.Erasure {
 	return new(e.left[i])
 }
 
-// On takes a bucket and a node, and carries out the flushes and deletions that are still pending
-// there. If it fails with an *[Error], the next call continues where this one has stopped.
+// On carries out any flush or deletion of the given bucket that the given node has yet to complete.
+// If it fails with an *[Error], the next call continues where this one has stopped.
 func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	if e.next(bucket, node) == nil {
 		return nil
@@ -222,7 +222,7 @@ func (e *Eraser) OnLocked(ctx context.Context, bucket, node string) error {
 // previous one stopped.
 const attemptTimeout = 10 * time.Second
 
-// Try runs the outstanding erasures of all nodes that answer.
+// Try makes one attempt to complete the pending bucket flushes and deletions on each node.
 func (e *Eraser) Try(ctx context.Context) {
 	type place struct{ bucket, node string }
 	places := map[place]bool{}
@@ -313,8 +313,8 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 	if err := e.EndReplications(ctx, erasure.Bucket, node); err != nil {
 		return result, err
 	}
-	// If the engine didn't have the bucket until we created it above, remove it again afterwards,
-	// even for a flush. It will be created again when it is needed.
+	// If we only loaded the bucket above to get at its files, have the command remove it from the
+	// engine again, even for a flush. The bucket will be created again when it is needed.
 	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
 	if !erasure.Deleted {
 		doc, err := e.Buckets.Get(ctx, erasure.Bucket)
@@ -328,10 +328,9 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// An active that has missed the flush may have gone on accepting writes after the flush
-			// was reported as done. Erasing it now deletes those writes, so report a possible loss.
-			// The same goes for its replicas, which may have the only surviving copies of those
-			// writes if the active never returns.
+			// If the vbucket's active has missed the flush, it may have accepted new writes since,
+			// and sent them to its replicas. Emptying any copy in the chain may delete the last
+			// trace of those writes, so report a possible loss.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

@@ -23,9 +23,9 @@ func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) 
 	return f.admit(ctx, catalog.Requested(request), true)
 }
 
-// admit returns an error if a failover must not start. It is like [Failovers.assess], but produces
-// no report. That lets it skip querying the nodes if the request allows an unsafe failover, because
-// their replies then couldn't lead to a refusal.
+// admit returns an error if a failover must not start. Unlike [Failovers.assess], it doesn't query
+// the nodes if the request allows an unsafe failover, because no reply could then lead to a
+// refusal.
 func (f *Failovers) admit(ctx context.Context, request catalog.Failover, forecast bool) error {
 	if !request.AllowUnsafe {
 		_, err := f.assess(ctx, request, forecast)
@@ -71,9 +71,11 @@ func (f *Failovers) assess(ctx context.Context, request catalog.Failover, foreca
 	return report, nil
 }
 
-// CheckEach is the check before an automatic failover. It returns a reason for each bucket in scope
-// that can't be failed over, and an error if something rules out the failover as a whole. Unless
-// forecast is set, it records the state of the copies for [Failovers.Execute].
+// CheckEach is the check before an automatic failover. It returns a reason for each bucket in the
+// [Scope] that can't be failed over, and an error if something rules out the failover as a whole.
+//
+// Set forecast to true if no real failover will follow. Otherwise CheckEach also records which
+// copies are in sync, for [Failovers.Execute] to use.
 func (f *Failovers) CheckEach(ctx context.Context, request catalog.Failover, scope Scope, forecast bool) (map[string]error, error) {
 	known, err := f.knownFacts(ctx, request)
 	if err != nil {
@@ -102,10 +104,10 @@ func (f *Failovers) CheckEach(ctx context.Context, request catalog.Failover, sco
 	return refused, err
 }
 
-// dryRuns returns what a failover would do to each bucket of a scope.
+// dryRuns returns what a failover would do to each bucket in the given [Scope].
 func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, forecast bool) ([]cluster.BucketFailover, error) {
-	// A new manager must first find out whether the nodes are alive. Even a node that the previous
-	// manager saw go down may have taken writes since.
+	// A new manager must check the nodes' health before it judges a failover. A node that the
+	// previous manager saw go down may have come back, and taken writes that would be lost.
 	if err := f.poll(ctx, func() bool { return !slices.ContainsFunc(known.request.Nodes, f.Health.Pending) }); err != nil {
 		return nil, err
 	}
@@ -120,11 +122,6 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 }
 
 // storedFacts gathers the inputs for a failover decision that are available from the store.
-//
-// These include which failed-over nodes must stay in each bucket. A failover normally removes all
-// failed-over nodes from a bucket, including those of earlier failovers. But if an earlier failover
-// has skipped the bucket, the bucket is waiting for its node to come back. That node is only
-// removed if an operator names it in the request.
 func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request.FailoverRequest, docs: docs,
@@ -134,6 +131,9 @@ func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc
 	}
 	for _, doc := range docs {
 		known.handedOver[doc.Name] = f.Members.Latest().Healing.HandedOver(doc.Name)
+		// A failover normally removes all failed-over nodes from a bucket. But a bucket that
+		// couldn't be failed over safely is waiting for such a node to return. Keep that node
+		// unless an operator names it in the request.
 		known.spared[doc.Name] = f.Members.AwaitedBy(doc)
 		if !request.SkipsWaitingBuckets() {
 			known.spared[doc.Name] = lists.Exclude(known.spared[doc.Name], request.Nodes...)
