@@ -25,24 +25,21 @@ func forWanted(offer func(*decision)) func(*decision) {
 	}
 }
 
-// pursuesGoal reports whether this snapshot may be used to choose steps for [Service.Reconcile]. It
-// is false outside a call of Reconcile, when f.Goal is nil.
+// pursuesGoal reports whether a call of [Service.Reconcile] is in progress, and may act on these
+// [facts].
 //
-// Those steps are planned from the status in f.Goal, which is older than the snapshot, so the
-// membership must not have changed in between. Two conditions ensure that:
-//
-//   - The orchestrator is still in the state that the status shows.
-//   - No operation is running, apart from one that only rebuilds replicas or moves actives back.
+// Reconcile plans from the status that it read earlier, so the membership must not have changed
+// since. The orchestrator must therefore be in the same state as before, and be either idle,
+// rebuilding replicas or moving actives back.
 func (f *facts) pursuesGoal() bool {
 	return f.Goal != nil && f.Goal.State == f.State && (f.State == cluster.Idle || f.Run.Yields())
 }
 
-// offerUrgently proposes a step, and allows it to interrupt a rebalance that is rebuilding replicas
-// or moving actives back.
+// offerUrgently is like [decision.offer], but lets the [step] interrupt a rebalance that is
+// rebuilding replicas or moving actives back.
 //
-// Only the first attempt may interrupt, because repeated interruptions could keep that rebalance
-// from ever finishing. An attempt that failed while the node was still loading its data doesn't
-// count, since it hadn't interrupted anything yet: see [warmUpError].
+// A retry of a failed step may not interrupt, or that rebalance might never finish. The exception
+// is a retry after a [warmUpError], which occurs before anything is interrupted.
 func (d *decision) offerUrgently(s *step) {
 	cause := d.memory.failures[s.subject()].cause
 	s.interrupts = cause == nil || errors.As(cause, new(warmUpError))
@@ -68,8 +65,8 @@ func (d *decision) offerFailover() {
 	}
 }
 
-// needsFailover reports whether m has to be failed over to reach the goal. It returns false for a
-// wanted node that is merely down, because that case is left to automatic failover.
+// needsFailover reports whether [Service.Reconcile] has to fail m over. A node that should stay in
+// the cluster and is merely down is left to automatic failover.
 func (d *decision) needsFailover(m member) bool {
 	mayHelp := func(err error) bool {
 		return !errors.Is(err, cluster.ErrStopped) && !errors.Is(err, cluster.ErrCopiesInDoubt) &&
@@ -83,10 +80,9 @@ func (d *decision) needsFailover(m member) bool {
 		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
 		return d.isReplaced(m) || (isUnfinished && m.isDead())
 	case !m.isNeeded:
-		// The node is unwanted and has no copies in the maps, so it would usually just be removed.
-		// But it can't be removed if it may have writes that the cluster has lost, or if an attempt
-		// to remove it has failed. It is then failed over instead, because the cluster doesn't
-		// count as balanced while an unwanted member is still active.
+		// The node should leave, and no bucket depends on it. Fail it over if it can't simply be
+		// removed, because the cluster isn't reported as balanced while the node is an active
+		// member.
 		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
 	}
 	return m.isDead() || (m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp)))
@@ -98,24 +94,21 @@ type refusedAddresses struct {
 	byNode map[string]error
 }
 
-// isReplaced reports whether a member's machine has been replaced by one without its data. In that
-// case the data is neither at the member's current address, nor at the new address that was
-// requested for it.
+// isReplaced reports whether a member's machine has been replaced by one that lacks the member's
+// data. This comes to light when [Service.Reconcile] tries to change the member's address, and
+// finds a different engine at the new one.
 func (d *decision) isReplaced(m member) bool {
 	isAnotherEngine := d.memory.hasFailed(followStep, func(err error) bool {
 		refused, _ := errors.AsType[refusedAddresses](err)
 		why := refused.byNode[m.Name]
 		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
 	})
-	// If the engine at the member's requested new address turned out to be a different one, the
-	// member counts as replaced in two cases:
+	// The member must also be gone from its old address. If the caller has given that address to
+	// another node, the member may merely look alive: without an agent, the two engines can't be
+	// told apart.
 	//
-	//   - The member is dead.
-	//   - The caller has assigned the member's old address to another node. The member may then
-	//     only look alive, because without an agent, that node's engine would be mistaken for it.
-	//
-	// The second case doesn't apply if the new address belongs to another member with data. The
-	// caller may then just have mixed up two working nodes.
+	// Don't assume so if the new address belongs to another member with data, because the caller
+	// may have mixed up the addresses of two working nodes.
 	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
@@ -126,11 +119,11 @@ func (d *decision) isReturning(m member) bool {
 	})
 }
 
-// offerMembers proposes the membership changes that [Service.Reconcile] needs: updating members'
+// offerMembers adds to d the membership changes that [Service.Reconcile] needs: updating members'
 // settings, adding new nodes, and adding failed-over nodes back.
 //
-// An unresponsive node isn't added. It would count as down, and an automatic failover requires a
-// majority of the nodes to be up.
+// An unresponsive node isn't added, because one more down node could cost the cluster the majority
+// that automatic failover requires.
 func (d *decision) offerMembers() {
 	for _, name := range d.Goal.names(member.hasNewSettings) {
 		d.offer(&step{kind: editStep, nodes: []string{name}})
@@ -145,9 +138,8 @@ func (d *decision) offerMembers() {
 	for _, m := range d.Goal.members {
 		switch {
 		case m.isActive, !m.isWanted && !m.isNeeded:
-			// Don't add the member back if it is already active, or if it is to be removed and no
-			// bucket depends on it. A member that is to be removed but still has vbuckets does get
-			// added back below, so that a rebalance can move them away.
+			// Such a member needn't be added back. (A departing member that still has vbuckets does
+			// need to be, so that a rebalance can move them away.)
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
 		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
@@ -162,19 +154,15 @@ func (d *decision) offerMembers() {
 	}
 }
 
-// mayDiscard reports whether the old copies of a member that is rejoining its buckets may be
-// deleted, after any changes that only they have are saved to files. It returns false if the copies
-// could hold writes that the cluster has lost.
+// mayDiscard reports whether the old copies of a rejoining member may be backed up and then
+// deleted. Copies that could hold writes that the cluster has lost must stay in place, even with a
+// backup.
 func (d *decision) mayDiscard(m member) bool {
 	return d.Rejoining[m.Name] && d.missingWrites(m.Name) == ""
 }
 
 // offerRebalance proposes a rebalance if one is needed to put the data on the nodes that were
-// passed to [Service.Reconcile]. It doesn't take the other nodes out in two cases:
-//
-//   - Too few nodes would be left to hold the replicas.
-//   - One of the requested nodes isn't ready yet, and may be meant as their replacement. But a node
-//     that occupies a requested node's address has to leave first, so it doesn't wait.
+// passed to [Service.Reconcile].
 func (d *decision) offerRebalance() {
 	g := d.Goal
 	if g.has(func(m member) bool { return m.isNeeded && !m.isUsable() }) || slices.ContainsFunc(g.Buckets, isBlocked) {
@@ -197,10 +185,12 @@ func (d *decision) offerRebalance() {
 	case len(inTheWay) > 0 && len(present) == 1:
 		d.waitf("no other node can take the data of %s", inTheWay[0])
 	case len(inTheWay) > 0: // a wanted node can only join once the member at its address has left
-		// Move the member's vbuckets away, but don't remove it from the cluster yet. The rebalance
-		// may reveal that writes were lost, and the member has to stay if it may have those writes.
+		// Move the member's vbuckets away, but leave its removal to [decision.offerRemovals], which
+		// first checks that the member can't hold any writes that the cluster has lost.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
+		// A requested node that isn't ready yet may be meant to replace a departing one, so don't
+		// take any node out for now.
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
 		if needsRebuild && len(present) > len(needed) { // a rebuild can't use the new nodes
 			offer(present, nil)
@@ -208,16 +198,15 @@ func (d *decision) offerRebalance() {
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
 	default:
-		// No rebalance is needed. Mark the data as balanced, which allows failed-over nodes to be
-		// removed. But don't if the cluster is to have a single node although a bucket should have
-		// replicas. The old copies on the failed-over nodes are then the only fallback, so those
-		// nodes must stay.
+		// No rebalance is needed, so failed-over nodes may be removed. The exception is a cluster
+		// that is shrinking to one node: it can't have replicas, so a bucket that should have some
+		// depends on the failed-over nodes' old copies as its only fallback.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }
 
-// isBlocked reports whether a rebalance of the bucket would fail. It also returns true while the
-// status can't tell yet.
+// isBlocked reports whether a rebalance of the bucket would fail. To be safe, it also returns true
+// until the janitor has checked the bucket and the moves have been calculated.
 func isBlocked(b cluster.BucketStatus) bool {
 	return b.Hold != "" || b.Checked.IsZero() || b.Map.Planning || slices.ContainsFunc(b.Held, needsChoice)
 }
@@ -245,9 +234,9 @@ func (d *decision) offerRemovals() {
 	}
 }
 
-// judgeGoal completes d.result after all steps have been offered. It says whether the goal is
-// reached, and what is still awaited. It also reports the losses that no step can avoid, and that
-// an operator has to accept.
+// judgeGoal completes the result of [Service.Reconcile]: whether the cluster has converged, what it
+// is still waiting for, and which losses an operator has to accept. It must run after the next
+// [step] has been chosen.
 func (d *decision) judgeGoal() {
 	g := d.Goal
 	for _, b := range g.Buckets {

@@ -19,9 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// gatherFacts takes a snapshot of the cluster without querying any node. The goal g may be nil.
-// Some fields depend on the state of the process, such as the witnesses, the survey and the
-// history. gatherFacts leaves those unset.
+// gatherFacts collects the [facts] about the cluster without querying any node. The [goal] may be
+// nil. Fields that depend on the state of the [process] actor, such as Survey, are left unset.
 func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*facts, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
@@ -84,20 +83,15 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	return f, err
 }
 
-// add files a member under f.Nodes, f.Away or f.Out. If the member has an unexpired request to
-// stop, add also puts it in f.Marked. The last argument is the previous decision.
-//
-// Only f.Marked always shows the request. The member's entry in the other lists has the request
-// cleared in two cases:
-//
-//   - The request has expired.
-//   - The node has asked for permission to stop, and is still waiting in line. Its engine won't
-//     stop meanwhile, so the request shouldn't affect other decisions.
+// add appends a member to f.Nodes, f.Away or f.Out. If the member has announced that it is about to
+// stop, add also appends it to f.Marked. The last argument is the previous [decision].
 func (f *facts) add(n node, isActive bool, last *decision) {
 	n.InRestartWindow = f.Dates.isRecent(f.StoppedAt(n.Name), f.At)
 	if f.isMarked(n) {
 		f.Marked = append(f.Marked, n)
 	}
+	// A node that is still queued for permission to stop keeps its engine running. Hide its request
+	// everywhere but in f.Marked, so that it is treated like any other node.
 	onlyWaitsForPermission := n.asksPermission() && !f.hasTurn(n.Name, last)
 	if !f.isMarked(n) || onlyWaitsForPermission {
 		n.Machine.Stop.ID = ""
@@ -114,12 +108,11 @@ func (f *facts) add(n node, isActive bool, last *decision) {
 	f.FailedOver = append(f.FailedOver, n.Name)
 }
 
-// classifyFailedOver takes the nodes that were failed over automatically, and finds those that are
-// still in some bucket's map. That can have two causes:
+// classifyFailedOver finds the automatically failed-over nodes that are still in some bucket's map:
 //
-//   - The failover deliberately skipped the bucket, which is now waiting for the node to come back.
-//     The node moves from f.Away to f.Nodes.
-//   - The failover began in the bucket, but didn't finish. The node is added to f.Unfinished.
+//   - If the failover deliberately skipped the bucket, the bucket still depends on the node. The
+//     node is therefore listed with the active members, in f.Nodes.
+//   - If the failover began in the bucket but didn't finish, the node is added to f.Unfinished.
 func (f *facts) classifyFailedOver(automatic []string) {
 	if len(automatic) == 0 {
 		return
@@ -160,8 +153,8 @@ func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// findDamage reads what is known about the state of the copies. It sets f.Conflicts, f.Losses,
-// f.InSync, f.Refilling and f.Diverged.
+// findDamage finds out which copies are in conflict, have diverged, may have lost writes, or are
+// out of sync. It sets f.Conflicts, f.Diverged, f.Losses, f.InSync and f.Refilling.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.KnowsDamage = true
 	f.Losses = map[string][]cluster.PossibleLoss{}

@@ -22,20 +22,24 @@ type goal struct {
 	Wanted []cluster.Node
 	// Silent has an error for each new node, or new address, that doesn't answer.
 	Silent map[string]error
-	// Unannounced means that the maps don't advertise the latest addresses yet.
+	// Unannounced means that a member's new address or server group hasn't been published to
+	// clients yet.
 	Unannounced bool
 	members     []member
 }
 
-// member is a member of the cluster, together with what the goal wants of it.
+// member is a member of the cluster, together with what the caller of [Service.Reconcile] has
+// requested for it.
 type member struct {
 	cluster.Member
 	health cluster.NodeStatus
-	// wanted is the member's entry in the goal's list of nodes. It is zero, and isWanted is false,
-	// if the member should leave. isNeeded means that a bucket depends on the member.
+	// wanted is the member's entry in the list of nodes that was passed to [Service.Reconcile], and
+	// isWanted reports whether there is one. isActive means that the member isn't failed over, and
+	// isNeeded that a bucket's maps or server list still name it.
 	wanted                       cluster.Node
 	isWanted, isActive, isNeeded bool
-	// isInTheWay means that another node is wanted at the member's address.
+	// isInTheWay means that the caller of [Service.Reconcile] has given this member's address to
+	// another node, which can't use the address until the member gives it up.
 	isInTheWay bool
 	isStopping bool
 }

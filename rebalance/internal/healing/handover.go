@@ -22,22 +22,23 @@ import (
 // steps.
 
 const (
-	// stopPollInterval is the interval between snapshots while a node hands over.
+	// stopPollInterval is how often the [facts] are gathered while a node prepares to stop its
+	// engine.
 	stopPollInterval = 200 * time.Millisecond
-	// releaseTimeout is the timeout for storing a stop, and also the timeout for sending an answer.
+	// releaseTimeout limits how long it may take to record in the store that a node is stopping. It
+	// also limits each reply to the node's request to stop.
 	releaseTimeout = 5 * time.Second
 )
 
-// releaseEnded is the message that the process receives when an attempt to release a node has
-// ended.
+// releaseEnded tells the [process] actor that a call of [Service.release] has returned.
 type releaseEnded struct {
 	progress *stopProgress
 	event    stopEvent
 }
 
-// serveStops carries out what a decision says about the nodes that are stopping their engines. It
-// updates the store's list of those nodes, interrupts a rebalance that is in their way, and sends
-// them their final and interim answers. It doesn't start the decision's step.
+// serveStops carries out the parts of a [decision] that concern nodes that are stopping their
+// engines. It updates the store's list of those nodes, interrupts a rebalance that is in their way,
+// and replies to their requests to stop.
 func (p *process) serveStops(c *actors.Context, d *decision) {
 	begun, over := d.stopChanges()
 	isSaving := len(p.edits) > 0 // the queued edits may already have these changes
@@ -95,8 +96,8 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 	return s.Agents.AnswerStop(ctx, node, a)
 }
 
-// release stores the outcome of a stop, and then sends the final answer. It only returns an error
-// if the answer couldn't be delivered.
+// release sends the final reply to a node that has asked to stop its engine, after recording the
+// outcome in the store. It only returns an error if the reply couldn't be delivered.
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
 	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true}
@@ -106,9 +107,8 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err)
 		// If the store couldn't record that the node is stopping, the next leader might let another
-		// node stop at the same time. So a permission that was about to be granted becomes a
-		// refusal. Other answers stay as they are, because those callers may stop the engine
-		// whatever the answer is.
+		// node stop at the same time, so refuse permission. A node that hasn't asked for permission
+		// gets its usual reply, because it may stop regardless.
 		grantsPermission := r.problem == nil && r.node.asksPermission()
 		if grantsPermission && errors.Is(err, errTurnNotStored) {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)
@@ -126,10 +126,11 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 // then wouldn't know of this stop, and might permit another one at the same time.
 var errTurnNotStored = errors.New("its turn could not be stored")
 
-// recordStop stores what has to be on record before a stopping node gets its final answer:
+// recordStop updates the store before the leader sends its final reply to a node's request to stop.
+// It records:
 //
 //   - whether the node still counts as stopping;
-//   - an incident, if the answer has a problem;
+//   - a [cluster.Incident], if the reply reports a problem;
 //   - the failover log branch of every copy: see [Service.recordBranches].
 func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error {
 	n, timeout := r.node, releaseTimeout
@@ -189,11 +190,11 @@ func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 	})
 }
 
-// awaitDisks waits until the durable writes that still need the stopping node have been committed.
-// For a [persistStep], it also waits until all other copies have written everything to disk. It
-// gives up when the stop's deadline comes close.
+// awaitDisks waits until a stopping node can leave its buckets without endangering durable writes.
+// For a [persistStep], it also waits until the copies on all other nodes have persisted every
+// acknowledged write. It gives up shortly before the node's deadline for stopping.
 //
-// The waits of all buckets run in parallel, so that all buckets write to disk during the same time.
+// The buckets are awaited in parallel, so that their disk writes overlap.
 func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 	f, name := next.basis, next.nodes[0]
 	left := max(f.timeLeft(f.marked(name))-windDownTime/2, releaseTime)
@@ -212,8 +213,8 @@ func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 	return waits.Wait()
 }
 
-// leave fails a stopping node over in the buckets in which it has no active left. The caller must
-// ensure that no other operation is running.
+// leave performs the failover of a node that is about to stop. The failover only covers the buckets
+// in which the node has no actives left. The caller must ensure that no other operation is running.
 func (s *Service) leave(ctx context.Context, next *step) error {
 	f, err := s.recheck(ctx, next)
 	if err != nil {

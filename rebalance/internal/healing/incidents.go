@@ -51,11 +51,11 @@ func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	return steps
 }
 
-// incidentOf returns the index of the incident under which to record a failover of the given nodes.
-// It reuses the latest incident if that is an unresolved refusal to fail over any of these nodes.
-// Otherwise it starts a new one.
+// incidentOf returns the index of the [cluster.Incident] under which to record a failover of the
+// given nodes. If the latest incident is still open because the failover of at least one of these
+// nodes was refused, it is reused. Otherwise a new one begins.
 //
-// It adds the given observations to the incident's timeline, except those that are there already.
+// The given observations are added to the incident's timeline, without duplicates.
 func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
 	i := len(h.Incidents) - 1
 	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
@@ -152,8 +152,8 @@ func (f *facts) refusalOver() string {
 	return ""
 }
 
-// recordFailover records and counts a failover that is about to begin, and schedules the rebuild.
-// It does nothing if the failover only completes an earlier one.
+// recordFailover records and counts a failover that is about to begin, and schedules the rebuild of
+// the replicas that it will remove. It does nothing for a retry of a failover that stopped halfway.
 func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *facts) {
 	nodes, rest := lists.Exclude(p.nodes, f.FailedOver...), ""
 	for _, doc := range f.Buckets {
@@ -179,10 +179,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// A failover for a planned stop needs none of the code below. The limit on automatic
-		// failovers (max_nodes) doesn't apply, so the incident doesn't mention it. And the node is
-		// added back automatically even if a rebalance was removing it, because its copies may be
-		// needed.
+		// A planned stop isn't subject to the limit on automatic failovers (max_nodes), so don't
+		// mention the limit. Nor does it cancel the automatic add-back of a node that a rebalance
+		// was removing, because the node's copies may be needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -277,21 +276,18 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// An incident that still needs an operator is a refused failover. If its nodes are failed
-		// over nevertheless, the failover was partial: it skipped some buckets, which are waiting
-		// for the nodes to come back. Don't give the usual advice to rebalance for these nodes,
-		// because a rebalance would be refused.
+		// ToDo is set if a failover was refused, possibly in only some buckets. If the nodes are
+		// failed over now, those buckets are still waiting for them to come back. Don't advise a
+		// rebalance for these nodes, because it would be refused.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// Give advice about those of the incident's nodes that are failed over now. Skip a node
-			// whose current failover is unrelated to this incident, because the node has been back
-			// since, or an operator has taken charge of it. Assume so if both of these hold:
+			// Give advice about those of the incident's nodes that are failed over now.
 			//
-			//   - The incident isn't part of the count of automatic failovers, because it was a
-			//     planned stop or the count has been reset.
-			//   - The node isn't going to be added back automatically.
+			// After a planned stop, or once the count of automatic failovers has been reset, limit
+			// the advice to nodes that will be added back automatically. Any other node has
+			// presumably been failed over again since, or is in an operator's hands.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

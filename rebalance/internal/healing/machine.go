@@ -19,8 +19,8 @@ const (
 	// between.
 	pollInterval = time.Second
 	suspendGap   = 3 * time.Second
-	// firstWait is the initial interval between snapshots while a decision waits for nodes to
-	// answer. The interval then doubles, up to pollInterval.
+	// firstWait is the initial interval for gathering the [facts] while a failover is waiting to
+	// learn the health of other nodes. The interval then doubles, up to pollInterval.
 	firstWait = 10 * time.Millisecond
 	// steady is how long the set of down nodes must be stable, so that nodes that fail together are
 	// handled together.
@@ -28,15 +28,12 @@ const (
 	// maxCheckInterval is the longest interval between two checks of whether the same nodes can be
 	// failed over. The interval starts at pollInterval, and doubles after each check.
 	maxCheckInterval = 10 * time.Second
-	// restartTime is how long an engine is given to restart. It has two uses.
+	// restartTime is how long an engine is given to restart. Once the store has recorded that a
+	// node is stopping, the node counts as stopping for this long. That period is called its
+	// restart window.
 	//
-	// First, an engine that is warming up or was shut down cleanly is likely to be back soon, so it
-	// isn't failed over before it has been down for this long. This extra time is only given if
-	// automatic add-back is on, because the usual delay before a failover (the setting After) is
-	// then typically short. An engine in a crash loop gets no extra time for its warm-ups.
-	//
-	// Second, once the store has recorded that a node is stopping, the node counts as stopping for
-	// this long. That period is called the node's restart window.
+	// If automatic add-back is on, restartTime is also the minimum downtime before the failover of
+	// an engine that is likely to be back soon: see [machine.deadline].
 	restartTime = 2 * time.Minute
 )
 
@@ -51,10 +48,10 @@ type machine struct {
 	// since has the start of each suspect node's downtime, which is usually when the node last
 	// worked.
 	since map[string]time.Time
-	// down names the active members that are confirmed down and hold copies. Each of them has an
-	// entry in the field since.
+	// down names the members that hold copies and are confirmed down, but haven't been failed over.
+	// Each of them is a key of the since map.
 	down []string
-	// changed is when the set in the field down last changed.
+	// changed is when the set of down nodes last changed.
 	changed time.Time
 	// returned is the last time that a node came back after its failover had become due.
 	returned time.Time
@@ -68,11 +65,11 @@ type machine struct {
 	// would be safe, and carries the failover out if the mode is "on". At most one check runs at a
 	// time.
 	checking bool
-	// checked names the nodes of the latest check. It is nil if that check's result no longer
-	// applies.
+	// checked names the nodes whose failover was most recently checked for safety. It is reset to
+	// nil when no failover is due, or when one is refused without such a check.
 	checked []string
-	// next is when the check of the same nodes may be repeated, and interval is the delay that will
-	// follow that repetition.
+	// next is the earliest time to check again whether those nodes can be failed over safely. The
+	// field interval is the backoff between such checks.
 	next     time.Time
 	interval time.Duration
 	// decision is the latest decision to fail nodes over, or to refuse that. It is nil if no node
@@ -100,10 +97,9 @@ func (m *machine) observe(f *facts) (check []string) {
 	m.follow(f)
 	nodes := m.dueNodes()
 	if nodes == nil && !f.hasMajority() {
-		// Most nodes seem to be down. A failover will be refused, but it still has to be
-		// considered, so that the refusal gets reported. Normally a node with an unresponsive agent
-		// only counts as down if another node confirms that. There may be no node left to do so, so
-		// include unconfirmed outages too.
+		// Most nodes seem to be down, so a failover will be refused for lack of a majority. Carry
+		// on anyway, so that the refusal is reported. Include the outages that no other node has
+		// confirmed, because there may be no node left to confirm them.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -169,9 +165,9 @@ func (m *machine) follow(f *facts) {
 	}
 	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
-		// There is no point in failing over a node that holds no copies, unless it is in the middle
-		// of being added back. It may then already be one of a bucket's servers, and would keep
-		// that bucket's replicas from being rebuilt.
+		// There is no point in failing over a node that holds no copies, unless it is being added
+		// back. Such a node may already be in a bucket's server list, and a bucket's replicas are
+		// only rebuilt while all its servers are up.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
@@ -208,11 +204,6 @@ func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Ti
 // dueAt returns when to decide on failing over the nodes that are down. Nodes that fail at about
 // the same time should be failed over together. So the decision waits until all of them have been
 // down for long enough, and the set of down nodes has stopped changing.
-//
-// A series of failures could postpone the decision for ever, so there is a cutoff: the time at
-// which the first node's failover became due, plus the failover delay (the setting After). Even
-// then, the decision waits a moment longer if a node has just come back after its failover became
-// due.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time
@@ -224,18 +215,21 @@ func (m *machine) dueAt() time.Time {
 			first = at
 		}
 	}
+	// A series of failures could postpone the decision for ever, so wait at most one more failover
+	// delay after the first node is due. Even then, let things settle briefly if an overdue node
+	// has just come back.
 	if cutoff := first.Add(after); cutoff.Before(all) {
 		return latest(cutoff, m.returned.Add(min(steady, after)))
 	}
 	return all
 }
 
-// awaitedNodes returns the nodes whose health has to be established before a due failover can be
-// decided. They hold copies, and may have gone down too without that being known yet.
+// awaitedNodes returns the nodes that may have gone down too, without that being known yet. A due
+// failover waits to learn their health, so that nodes that fail together are handled together.
+// Nodes without vbuckets are ignored.
 //
-// The wait is needed because outages are detected at different speeds. A killed engine is noticed
-// at once. An unresponsive one is only noticed after a timeout, and other nodes may then have to
-// confirm the outage.
+// Outages are detected at different speeds: a killed engine is noticed at once, but an unresponsive
+// one only after a timeout.
 func (m *machine) awaitedNodes() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
@@ -296,8 +290,8 @@ func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.
 	}
 }
 
-// decide records a decision. A repeated decision is left unchanged, so that it is
-// announced only once.
+// decide records the decision to fail nodes over, or the refusal to do so. If the outcome is the
+// same as last time, it keeps the existing record, so that the outcome isn't reported as new.
 func (m *machine) decide(p plan, err error) {
 	if waiting, found := errors.AsType[waitingBuckets](err); found {
 		p.waiting = waiting

@@ -22,22 +22,23 @@ import (
 // The decision is not made per vbucket, because the node would remain a server of a partly
 // failed-over bucket, and that bucket could be neither rebuilt nor rebalanced.
 
-// plan says in which buckets some nodes are failed over now, and which buckets have to wait for
-// those nodes to come back.
+// plan describes an intended failover: the buckets in which it can go ahead, and those that have to
+// wait for the nodes to come back.
 type plan struct {
 	// nodes are the nodes to fail over. A node is left out if none of its buckets can be failed
 	// over safely.
 	nodes []string
 	scope failover.Scope
-	// waiting maps each affected bucket that is not in scope to the reason why it has to wait.
+	// waiting has the buckets that the failover skips, each with the reason. These buckets wait for
+	// the nodes to come back.
 	waiting waitingBuckets
 	// isHandover means that the nodes are up, and about to stop.
 	isHandover bool
 }
 
-// plan divides the buckets of the given nodes into those that can be failed over and those that
-// must wait. The argument refused has, by bucket, the refusals that were found by querying the
-// copies. It is nil before that query.
+// plan decides in which buckets the given nodes can be failed over safely. The other buckets are
+// skipped. The map, which may be nil, has the buckets that the caller already knows to be unsafe,
+// each with the reason.
 func (f *facts) plan(nodes []string, refused map[string]error) plan {
 	p := plan{scope: failover.Scope{}, waiting: waitingBuckets{}}
 	var left, awaited []string
@@ -79,12 +80,8 @@ func (p plan) isWithin(earlier plan) bool {
 }
 
 // otherCopies returns an error if failing over the given nodes would leave one of the bucket's
-// vbuckets without a usable copy. Each vbucket on those nodes must meet three conditions:
-//
-//   - It has copies on other nodes.
-//   - All of those other nodes are up.
-//   - At least one of those other nodes isn't full. This is only required if the active is being
-//     failed over although it still responds.
+// vbuckets without a usable copy. Each vbucket on those nodes must have copies on other nodes, and
+// all of those other nodes must be up.
 func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.Part) error {
 	up, gone := f.names(node.up), lists.Union(nodes, lists.Intersect(f.Unfinished, part.Nodes))
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
@@ -101,9 +98,9 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 			return refuse(cluster.RefusedNoCopy, "%s", lost.Losses())
 		}
 		silent = lists.Union(silent, lists.Exclude(left, up...))
-		// A node can be up and still be failed over, because its disk is bad. It then refuses
-		// writes, but serves reads. Failing it over gains nothing if all the nodes that could take
-		// over are full, and so refuse writes too.
+		// A node with a bad disk refuses writes, but still serves reads. Failing it over gains
+		// nothing if all the nodes that could take over are out of memory or disk space, and so
+		// refuse writes too.
 		if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
 			successors = lists.Union(successors, left)
 		}

@@ -7,9 +7,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// probes has the probe of each node whose agent is unresponsive. A probe asks other agents to
-// contact the node's engine, and those that fail become witnesses of the outage. A node needs no
-// probe if at least two nodes replicate from it, because they already serve as witnesses.
+// probes has a [probe] for each node whose agent is unresponsive. A probe asks other agents to
+// contact the node's engine, and an agent that can't reach it confirms the outage. A node needs no
+// probe if at least two nodes replicate from it, because those nodes can confirm the outage
+// already.
 type probes map[string]*probe
 
 // probe tracks the attempts of other agents to reach a node's engine.

@@ -39,19 +39,20 @@ type process struct {
 	// means that the next one is being gathered.
 	survey      survey
 	isSurveying bool
-	// operatorRun is the ID of the last rebalance that an operator started. The field replaced is
-	// the automatic rebuild of replicas that was scheduled at that time. If the rebalance fails,
-	// and leaves any bucket untouched, that rebuild is scheduled again.
+	// operatorRun is the ID of the last rebalance that an operator started, and replaced holds the
+	// scheduled rebuild of replicas that this rebalance superseded. [rebalanceEnded] may reinstate
+	// the rebuild if the rebalance fails.
 	operatorRun string
 	replaced    *catalog.PendingRebuild
-	// cancel cancels the latest automatic step of each kind.
+	// cancel holds, for each kind of [step], the function that cancels the latest one that the
+	// manager started by itself.
 	cancel map[kind]context.CancelFunc
 	// edits is the queue of changes to the stored [catalog.Healing]. A change stays in the queue
 	// until its write has ended, so a write is running exactly while the queue isn't empty.
 	edits []func(*catalog.Healing)
 }
 
-// The messages of the process. It also receives some cluster events.
+// The messages that the [process] actor receives, in addition to some cluster events.
 type (
 	pollDue struct{}
 	probed  struct {
@@ -66,13 +67,15 @@ type (
 		plan  plan
 		err   error
 	}
-	// reconcileCall asks for a step towards a goal. The step is cancelled when ctx ends.
+	// reconcileCall carries a call of [Service.Reconcile]. Any [step] that it starts is cancelled
+	// when ctx ends.
 	reconcileCall struct {
 		ctx  context.Context
 		goal *goal
 	}
-	// stepTaken means that a step is over, or has started the rebalance in the field run. The field
-	// caller is the call of Reconcile to answer. It is unset for automatic steps.
+	// stepTaken means that a [step] has either finished or started a rebalance. In the latter case,
+	// run is that rebalance. If a call of [Service.Reconcile] is waiting for the result, caller
+	// identifies it.
 	stepTaken struct {
 		*decision
 		caller actors.From
@@ -85,7 +88,8 @@ type (
 		step   *step
 		report *cluster.Report
 	}
-	// edited reports the result of storing the given number of edits from the front of the queue.
+	// edited reports the result of writing queued changes of [catalog.Healing] to the store. Its
+	// edits field is the number of changes in that write.
 	edited struct {
 		edits int
 		err   error
@@ -220,10 +224,10 @@ func (p *process) untilPoll() time.Duration {
 	return p.machine.wait()
 }
 
-// heal makes all decisions for a snapshot, and acts on them. It starts the check of a failover if
-// one is due, answers the nodes that have asked to stop, and begins the chosen step if that step is
-// automatic. If the chosen step is for a call of [Service.Reconcile] instead, heal's caller has to
-// begin it.
+// heal decides what to do about the given [facts], and acts on that. It starts checking a failover
+// if one is due, replies to the nodes that have asked to stop, and begins the next automatic
+// [step]. A step for [Service.Reconcile] is only returned in the [decision], for the caller to
+// begin.
 func (p *process) heal(c *actors.Context, f *facts) *decision {
 	if f.Settings.Mode == cluster.AutoFailoverOff {
 		p.machine = machine{checking: p.machine.checking}
@@ -339,8 +343,9 @@ func (p *process) announce(c *actors.Context) {
 	}
 }
 
-// handleRunEvent updates the incidents and the pending work when a rebalance starts, or an
-// operator's rebalance ends.
+// handleRunEvent updates the stored [catalog.Healing] when a rebalance starts or ends. An automatic
+// rebuild of replicas is noted in the failover's timeline. An operator's rebalance supersedes work
+// that the manager had scheduled.
 func (p *process) handleRunEvent(c *actors.Context, run orchestrator.RunEvent) {
 	started, isStart := run.Event.(cluster.RebalanceStarted)
 	ended, isEnd := run.Event.(cluster.RebalanceEnded)

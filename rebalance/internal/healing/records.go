@@ -18,12 +18,12 @@ import (
 // The functions in this file update the stored state of healing: the pending rebuild, returns and
 // failbacks, and the incidents that describe them.
 
-// recordEnd updates the stored state after the end of a step that the manager started by itself,
-// such as a rebuild of replicas. It isn't called for a step that was interrupted by another
-// operation.
+// recordEnd records the outcome of a [step] that the manager started by itself, such as a rebuild
+// of replicas, and updates the work that remains. It isn't called if another operation interrupted
+// the step.
 //
-// The report is that of the step's rebalance, or nil if none was started. The [failure] describes
-// the step's latest failed attempts.
+// The report is nil if the step started no rebalance. The [failure] has the error to record, and
+// the state of the backoff.
 func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now time.Time) {
 	hasFailed := r == nil || r.Outcome == cluster.Failed
 	switch {
@@ -35,14 +35,13 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
 	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
-		// An operator has stopped a rebuild of replicas that [Service.Reconcile] started. (Unlike
-		// automatic rebuilds, these leave h.Rebuild nil.) Record the cancellation, so that
-		// Reconcile doesn't start the rebuild again.
+		// h.Rebuild is only set for automatic rebuilds, so this one was started by
+		// [Service.Reconcile]. Record that an operator has stopped it, so that Reconcile doesn't
+		// start it again.
 		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
-		// There is nothing to record: either the step isn't a rebuild of replicas, or that rebuild
-		// was cancelled or replaced while the step ran. In all the cases below, the step is part of
-		// the rebuild in h.Rebuild.
+		// Ignore a step that isn't a rebuild of replicas, or whose rebuild was cancelled or
+		// replaced while it ran. The remaining cases all concern h.Rebuild.
 	case s.order.Buckets == nil:
 		h.EndRebuild(now, s.basis.rebuildResult())
 	case r == nil: // the step has failed before its rebalance started, and is retried soon
@@ -113,9 +112,9 @@ func exceptInDoubt(r *cluster.Report) string {
 	return fmt.Sprintf(", except for %s whose %v", count(skipped, "vbucket"), cluster.ErrCopiesInDoubt)
 }
 
-// recordAddBack adds steps to the incident of a node's failover: that the node came back, which of
-// its changes were saved, and that it was added back. The argument began is when the manager
-// decided on the return.
+// recordAddBack adds entries to the timeline of a node's failover: that the node came back, which
+// of its changes were saved, and that it was added back. The three times are when the node became
+// healthy, when the manager decided to add it back, and the present.
 func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, began, now time.Time) {
 	h := &doc.Healing
 	h.AddReturnStep(name, healthySince, name+" came back")
@@ -178,8 +177,8 @@ func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	return next
 }
 
-// endFailbacks removes the failbacks that are listed in the argument over. It compares them in
-// full, so a failback that has been recorded since for the same node is kept.
+// endFailbacks removes the given failbacks from h. It compares all their fields, so a newer
+// failback for the same node is kept.
 func endFailbacks(h *catalog.Healing, over []catalog.Failback) {
 	h.EndFailbacks(func(p catalog.Failback) bool {
 		return slices.ContainsFunc(over, func(other catalog.Failback) bool { return reflect.DeepEqual(p, other) })
@@ -194,8 +193,9 @@ func endFailbacksIn(h *catalog.Healing, buckets []cluster.BucketReport) {
 	}
 }
 
-// rebalanceBegan cancels the pending work that is superseded by an operator's rebalance, for the
-// buckets that the rebalance covers.
+// rebalanceBegan cancels the scheduled work that an operator's rebalance supersedes: moving actives
+// back in the buckets that the rebalance covers, and rebuilding replicas, unless another bucket
+// still lacks some.
 func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.BucketDoc) {
 	h.EndFailbacks(func(p catalog.Failback) bool { return slices.Contains(e.Buckets, p.Bucket) })
 	if !slices.ContainsFunc(except(docs, e.Buckets), planner.LacksReplicas) {
@@ -203,20 +203,18 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 	}
 }
 
-// rebalanceEnded updates the stored state after a rebalance that an operator started.
+// rebalanceEnded updates h after a rebalance that an operator started. If the rebalance superseded
+// a scheduled rebuild of replicas, but failed without touching some bucket, the rebuild is
+// reinstated.
 //
-// Starting the rebalance may have cancelled a scheduled rebuild of replicas, which is passed as the
-// third argument. If the rebalance failed, and left any bucket untouched, that rebuild is scheduled
-// again.
-//
-// isWhole is true if the rebalance was meant to balance all buckets, and all active members are up.
+// isWhole means that the rebalance was meant to balance all buckets, and that all active members
+// are up. Completing such a rebalance resets the count of automatic failovers.
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
 	if r.Outcome != cluster.Failed {
 		// The rebalance has just placed the actives of these buckets, so drop any stored plans to
-		// move actives back (failbacks). That was already done when the rebalance began, but there
-		// may be new ones: the rebalance also runs repairs, and a repair stores a failback when it
-		// promotes a replica.
+		// move actives back. [rebalanceBegan] dropped the older plans, but the rebalance itself
+		// stores a new one whenever it repairs a vbucket by promoting a replica.
 		endFailbacksIn(h, r.Buckets)
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced

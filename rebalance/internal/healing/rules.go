@@ -31,22 +31,20 @@ type facts struct {
 	// members that a bucket is waiting for. A bucket waits for a node if the node's failover has
 	// skipped that bucket.
 	Nodes []node
-	// Away are the failed-over members that the manager will add back automatically. A member whose
-	// failover skipped some bucket is listed in Nodes instead.
+	// Away are the failed-over members that the manager will add back automatically, except those
+	// that are listed in Nodes because a bucket still depends on them.
 	Away []node
-	// Out are the failed-over members without a pending return.
+	// Out are the failed-over members that the manager won't add back automatically.
 	Out []node
-	// Marked are the members that are about to be stopped: their agents report a request to stop.
-	// The package calls such a request a mark.
+	// Marked are the members whose agents report a request to stop the engine. The package calls
+	// such a request a mark.
 	//
-	// Each of these members also has an entry in Nodes, Away or Out, which normally shows the
-	// request too. The exception is a node that has asked for permission to stop, and is still
-	// waiting for its turn. Its request is only visible in this list, so that it doesn't affect
-	// other decisions.
+	// Each of these members also has an entry in Nodes, Away or Out. That entry omits the request
+	// while the node is queued for permission to stop, because its engine keeps running until then.
 	Marked []node
-	// Survey has the slow-to-gather facts that are needed to judge whether the cluster can spare a
-	// node that is about to stop. It is only set while a request to stop is waiting for that
-	// judgement, and it may be older than the other fields.
+	// Survey has the cluster's status and the state of the other managers and of etcd. It is only
+	// set while the leader has to decide whether a node can safely stop, and may be older than the
+	// other fields.
 	Survey survey
 	// HasNewMembers means that the number of the cluster's members, or of etcd's voting members,
 	// has changed since these facts were last gathered. It is only set while a node is asking for
@@ -58,20 +56,15 @@ type facts struct {
 	// bucket, but the node is still in some of that bucket's chains. The failover of these nodes is
 	// tried again.
 	Unfinished []string
-	// Buckets has the stored documents of all buckets, or nil if no decision needs them. They are
-	// always read for a call of [Service.Reconcile], and while a node has asked to stop. Otherwise
-	// they are only read if automatic failover isn't off, and a node is unhealthy or some work is
-	// pending.
+	// Buckets has the stored documents of all buckets. It is nil if no decision needs them, as in a
+	// healthy cluster with nothing to do: see [Service.gatherFacts].
 	Buckets []store.BucketDoc
 	// Ephemeral names the ephemeral buckets, and MinDurable the buckets with a minimum durability
-	// level. Both are only set while an engine has exited, or a node has asked to stop.
+	// level. They are only needed, and only set, if some engine is known to have exited or a node
+	// has asked to stop.
 	Ephemeral, MinDurable []string
-	// KnowsDamage means that the fields Conflicts, Losses, Diverged, InSync and Refilling have been
-	// filled in. If it is false, those fields are empty whatever the state of the cluster is.
-	//
-	// They are filled in when a failover begins. If automatic add-back is on, they are also filled
-	// in while a node is due to be added back, is due to get its actives back, or has asked to
-	// stop.
+	// KnowsDamage means that [Service.findDamage] has filled in Conflicts, Losses, Diverged, InSync
+	// and Refilling. If it is false, those fields are empty whatever the state of the cluster is.
 	KnowsDamage bool
 	// Conflicts names the buckets with vbuckets for which an operator has to choose a copy.
 	Conflicts []string
@@ -84,8 +77,7 @@ type facts struct {
 	// find out, so the list stays empty unless a failback or a handover could begin.
 	InSync []string
 	// Refilling lists, by bucket, the nodes with a replica that is still catching up because it is
-	// new or has lost data. Like InSync, it is only filled in when actives could be moved off a
-	// stopping node, or back to their original node.
+	// new or has lost data. It is only filled in under the same conditions as InSync.
 	Refilling map[string][]string
 	// Findings has the copies that differ or are unreadable. It is read together with Buckets.
 	Findings map[string]findings.Bucket
@@ -96,7 +88,8 @@ type facts struct {
 	history
 	// Dates translates the times in Healing to this manager's clock.
 	Dates dates
-	// Saved lists the diverged changes that have been saved.
+	// Saved lists the backups that were made of diverged copies' changes before those copies were
+	// deleted.
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
@@ -123,12 +116,14 @@ type facts struct {
 	Frozen time.Duration
 }
 
-// node is the state of one member in a snapshot.
+// node is the state of one member, as recorded in the [facts].
 type node struct {
 	health.Node
 	// Heard is when the node last answered, if it is up.
 	Heard time.Time
-	// HasAgent means that the node has an agent, and Connected that the agent answers.
+	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. Either
+	// they replicate from the engine and hear nothing from it, or their agents have failed to reach
+	// it. The field is only set if this node's own agent doesn't answer.
 	HasAgent, Connected bool
 	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. A witness
 	// either replicates from this node, and so would notice if the engine were alive, or has an
@@ -197,27 +192,26 @@ func (f *facts) marked(name string) node {
 	return f.Marked[slices.IndexFunc(f.Marked, func(n node) bool { return n.Name == name })]
 }
 
-// addedBackNodes returns the nodes that were added back automatically, but whose rebalance hasn't
-// completed yet. They still count towards max_nodes, the setting that limits how many nodes are
-// failed over automatically.
+// addedBackNodes returns the nodes that the manager has added back after a failover, but hasn't
+// finished moving vbuckets onto. Until it has, they still count towards the limit on automatic
+// failovers (max_nodes).
 func (f *facts) addedBackNodes() []string {
 	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
 
-// suspects returns the nodes that count as down when [facts.hasMajority] decides whether most nodes
-// are up. These are the nodes with a problem that a failover would solve.
+// suspects returns the nodes that [facts.hasMajority] counts as down: those with a problem that a
+// failover would solve.
 //
-// Failed-over nodes never count, even if their failover had to skip a bucket, which still depends
-// on them. Otherwise that one bucket could prevent the next failover in all other buckets.
+// Failed-over nodes don't count, even if a bucket still depends on them. They could otherwise cost
+// the cluster its majority, without which no bucket can have another automatic failover.
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
 // rebootedNodes returns the nodes that were failed over for a planned stop, and are healthy again,
 // but haven't rejoined their buckets yet.
 //
-// These nodes need special treatment to avoid a deadlock. If another node is down, they can't
-// rejoin until it has been failed over, so they must not stand in the way of that failover. They
-// therefore count towards the majority of nodes that must be up, and don't count against the limit
-// on automatic failovers (max_nodes).
+// These nodes count as up, and are exempt from the limit on automatic failovers (max_nodes).
+// Otherwise they could block the failover of another node, while that node's outage keeps them from
+// rejoining.
 func (f *facts) rebootedNodes() (names []string) {
 	for _, p := range f.Returns {
 		if p.Planned && f.member(p.Node).isHealthy() {
@@ -256,7 +250,7 @@ func kindOf(err error) cluster.AutoFailoverRefusal {
 	return cluster.RefusalOf(err)
 }
 
-// refusal returns why nodes must not be failed over, or nil. It only uses the snapshot.
+// refusal returns why the given nodes must not be failed over, or nil. It queries no node.
 func (f *facts) refusal(nodes []string) error {
 	if err := f.clusterRefusal(nodes); err != nil {
 		return err

@@ -44,7 +44,7 @@ type Parts struct {
 	// Voters returns the voting members of the store, as [store.Replicated] does. It returns none
 	// if the store isn't replicated.
 	Voters func(context.Context) ([]store.Voter, error)
-	// Managers lists the managers that are missing or unfit.
+	// Managers lists the managers that are missing, or couldn't take over as the leader.
 	Managers func(context.Context) ([]ManagerProblem, error)
 	// ClusterStatus returns the cluster's status. The status only counts the moves that a rebalance
 	// would make if the argument withForecast is set.
@@ -68,10 +68,9 @@ type Service struct {
 	Parts
 	// changing is locked while the settings are being changed.
 	changing sync.Mutex
-	// The package's process publishes its results in these two fields, for the service's methods to
-	// read. The field decision says whether the process last decided to fail nodes over, and if
-	// not, why. The field latest is its last choice of any other step, such as a rebuild, together
-	// with the facts behind that choice.
+	// The [process] actor publishes its results in these two fields, for the service's methods to
+	// read. The first is its latest decision on a failover. The second covers all other work, such
+	// as rebuilding replicas.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	latest   atomic.Pointer[decision]
 }
@@ -89,8 +88,8 @@ func (s *Service) Load(ctx context.Context) error {
 	return s.Configured(ctx)
 }
 
-// Configured must be called when the configuration may have changed. A changed configuration
-// overrides any settings that were set with a command.
+// Configured applies the configuration's settings for automatic failover, and must be called
+// whenever they may have changed. Changed settings override any that were made with [Service.Set].
 func (s *Service) Configured(ctx context.Context) error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -115,9 +114,9 @@ func (s *Service) current() cluster.AutoFailoverSettings {
 	return settings.MergeAutoFailover(autoFailoverSettings, autoFailoverSettings)
 }
 
-// prepare updates the store for new settings. If the mode is "on", it marks the store so that
-// releases without automatic failover refuse to use it. In the other modes, it cancels a pending
-// rebuild.
+// prepare updates the store for new settings. If automatic failover is on, it marks the store so
+// that releases without that feature refuse to use it. Otherwise it cancels any rebuild of replicas
+// that an earlier automatic failover has scheduled.
 func (s *Service) prepare(ctx context.Context, next cluster.AutoFailoverSettings) error {
 	if next.Mode == cluster.AutoFailoverOn {
 		return s.Buckets.RequireAutoFailover(ctx)
@@ -189,7 +188,8 @@ func (s *Service) Status() cluster.AutoFailover {
 	return auto
 }
 
-// Returns lists the pending returns, including those that the process has not seen yet.
+// Returns lists the failed-over nodes that are to be brought back automatically, with the progress
+// of each. A node is listed as soon as it is recorded in the store.
 func (s *Service) Returns() (all []cluster.Return) {
 	if !addsBack(s.current()) {
 		return nil
@@ -210,12 +210,11 @@ func (s *Service) Returns() (all []cluster.Return) {
 
 // Failbacks returns the nodes that are waiting for their actives to be moved back to them, for
 // [cluster.Status].Failbacks.
-//
-// It doesn't report the failback that is stored before each planned stop. That one is only a
-// precaution, in case the node gives up its actives and then isn't failed over. So the result is
-// empty while a stop is under way, and omits nodes that are failed over or being added back.
 func (s *Service) Failbacks() []string {
 	last := s.latestDecision()
+	// Before a planned stop, the manager stores a failback as a precaution, in case the node gives
+	// up its actives but isn't failed over. Don't report that one, either during the stop or while
+	// the node is failed over or being added back.
 	if last.awaitsStop {
 		return nil
 	}

@@ -51,8 +51,8 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 	return run, err
 }
 
-// recheck takes a new snapshot, and checks a step against it. It returns [errPreempted] if the step
-// is no longer allowed.
+// recheck gathers the [facts] anew just before a [step] acts. It returns [errPreempted] if they no
+// longer allow the step.
 func (s *Service) recheck(ctx context.Context, next *step) (*facts, error) {
 	f, err := s.gatherFacts(ctx, time.Now(), next.basis.Goal)
 	if err != nil {
@@ -124,8 +124,8 @@ func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalanc
 	return order, err
 }
 
-// leftBuckets returns the buckets that the node s.nodes[0] is no longer part of. If s is a
-// [returnStep], the result is limited to the buckets that the node rejoins in this step.
+// leftBuckets returns the buckets that the node s.nodes[0] has left. For a [returnStep], it returns
+// only those that the node is about to rejoin.
 func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
 		if s.kind == returnStep {
@@ -152,10 +152,9 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	if err := s.interrupt(ctx, next); err != nil {
 		return err
 	}
-	// Two attempts at this step must never overlap. But if the context of Exclusively ends, it
-	// returns at once, and leaves the operation running. So pass it a context that never ends, and
-	// cancel the operation from inside when ctx ends. Exclusively then only returns once the
-	// operation has finished.
+	// Two attempts to add the node back must never overlap, so don't return while the callback is
+	// still running. Exclusively would do just that if its context ended. Give it one that never
+	// ends, and pass the cancellation straight to the callback instead.
 	attempt := ctx
 	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -177,16 +176,9 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	})
 }
 
-// interrupt makes way for adding back a failed-over node, the first one that the step names. It
-// stops a running rebalance that is rebuilding replicas or moving actives back. The node must have
-// loaded its buckets.
-//
-// A rebuild is only stopped if the node's old copies hold at least half of the data that the
-// rebuild has to copy. Otherwise the rebuild is the faster way, because it uses the disks of all
-// surviving nodes. If n nodes are due to be added back, the threshold is 1/n of that half.
-//
-// Each node gets only one chance to stop the rebuild. Otherwise a node that keeps failing to rejoin
-// could keep the rebuild from ever finishing.
+// interrupt stops a running rebalance that is rebuilding replicas or moving actives back, so that
+// the failed-over node next.nodes[0] can be added back. The two operations can't run at the same
+// time. The node must have loaded its buckets.
 func (s *Service) interrupt(ctx context.Context, next *step) error {
 	f, err := s.recheck(ctx, next)
 	switch {
@@ -198,9 +190,14 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 		return s.Orchestrator.Yield(ctx)
 	}
 	name := next.nodes[0]
+	// Only stop a rebuild if the node's old copies hold at least half of the data to be copied.
+	// Otherwise the rebuild is faster, because it uses the disks of all surviving nodes. If several
+	// nodes are due back, each must hold an equal share of that half.
 	hasData := s.Planner.ShareOfRebuild(ctx, f.leftBuckets(next), name) >= 0.5/float64(max(len(f.Returns), 1))
 	err = s.edit(ctx, func(h *catalog.Healing) {
 		if p := h.Return(name); h.Expects(name) {
+			// Each node gets only one chance to stop the rebuild. Otherwise a node that keeps
+			// failing to rejoin could keep the rebuild from ever finishing.
 			p.AwaitsRebuild = true
 			h.SetReturn(p)
 			if hasData {

@@ -16,9 +16,9 @@ import (
 // etcd.
 const surveyTimeout = 15 * time.Second
 
-// survey has those facts for a verdict that are slow to gather: the status, and the state of the
-// other managers and of etcd. It is made in the background, so that the process can keep handling
-// messages.
+// survey holds the information that is needed to decide whether a node can safely stop, and is slow
+// to gather: the cluster's status, and the state of the other managers and of etcd. It is gathered
+// in the background, so that the [process] actor stays responsive.
 type survey struct {
 	// At is when the survey began, so all its facts are at least that new. It is zero if there is
 	// no survey yet.
@@ -30,10 +30,9 @@ type survey struct {
 	Err    error
 }
 
-// keepSurveying keeps the [survey] fresh while the manager has to judge whether the cluster can
-// spare a node that has asked to stop. It normally starts a new survey once a second. It starts one
-// at once when a new request to stop appears, or when a step of a handover ends, because the
-// request then can't proceed without newer facts.
+// keepSurveying keeps the [survey] fresh while the manager has to decide whether a node can safely
+// stop. It normally starts a new one every second, but does so at once if the last one is too old
+// to base that decision on: see [stopProgress.changedAt].
 func (p *process) keepSurveying(c *actors.Context, f *facts) {
 	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
 		p.survey = survey{}

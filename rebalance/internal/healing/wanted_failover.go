@@ -16,9 +16,9 @@ import (
 // keeps the nodes in its map, and waits for them to come back. The failover goes ahead in the other
 // buckets.
 
-// failOverForGoal carries out a failover for [Service.Reconcile]. If failing over next.nodes would
-// be unsafe in some buckets, it only fails them over in the others. It then returns the error with
-// which the full failover was refused, so that the operator can decide to override it.
+// failOverForGoal carries out a failover for [Service.Reconcile]. If the failover is refused as
+// unsafe, it goes ahead in just those buckets that would lose no data. The refusal is still
+// returned, so that the operator can decide to override it.
 func (s *Service) failOverForGoal(ctx context.Context, next *step) error {
 	report, refusal := s.Orchestrator.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
 	switch {
@@ -91,16 +91,15 @@ func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, foreca
 
 // recordWaiting records, for each node of a partial failover, which buckets were skipped. These
 // buckets wait for the node to come back. The list is stored in [catalog.PendingReturn].Without.
-//
-// If the node was already failed over, no bucket is added to its list. The earlier failover may
-// already have begun in such a bucket, so the node's copies there may be outdated, and the bucket
-// must not wait for them.
 func recordWaiting(h *catalog.Healing, p plan, f *facts) {
 	for _, name := range p.nodes {
 		switch next := f.nextReturn(name, p); {
 		case !slices.Contains(f.FailedOver, name):
 			h.SetReturn(next)
 		case f.Expects(name):
+			// An earlier attempt has already failed the node over, so its list may only shrink. In
+			// the buckets that the attempt didn't skip, the node's copies may be outdated, and must
+			// not be waited for.
 			next.Without = lists.Intersect(next.Without, f.Return(name).Without)
 			h.SetReturn(next)
 		}

@@ -25,9 +25,11 @@ type Endpoint func(node string) (endpoint kv.Endpoint, ok bool)
 // errGone means that a node is no longer a member, or has another address.
 var errGone = errors.New("the node is gone")
 
-// Connector returns an [Options].Connect for KV nodes. If a node accepts connections but does not
-// answer, the returned function keeps waiting, so that the node counts as up as soon as it
-// responds. idle may be nil.
+// Connector returns an [Options].Connect for KV nodes. The duration is the value of
+// [Options].Frozen, and the [IdleSince] function may be nil.
+//
+// If a node accepts a connection but doesn't answer, the attempt keeps waiting, so that the
+// [Monitor] notices at once when the node recovers.
 func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx context.Context, node string) (Connection, error) {
 	return func(ctx context.Context, node string) (Connection, error) {
 		endpoint, ok := find(node)
@@ -66,9 +68,10 @@ type connection struct {
 	node    string
 	idle    IdleSince
 
-	// These fields are only used by the checks of the buckets, one goroutine at a time. The map
-	// loaded lets a check skip idle buckets that the node is known to serve. For each such bucket,
-	// it holds the time at which the bucket became idle.
+	// These fields are only used by the checks of the buckets, one goroutine at a time.
+	//
+	// For each idle bucket that the node is known to serve, loaded holds the time at which the
+	// bucket became idle. A check skips the bucket as long as that time is unchanged.
 	usage  usageReader
 	loaded map[string]time.Time
 
@@ -112,8 +115,8 @@ func (c *connection) Version(ctx context.Context) (string, error) {
 	return printableText(answer.Value()), nil
 }
 
-// bucket returns the second connection with a bucket selected. Only one goroutine may
-// use it at a time.
+// bucket selects the named bucket on the c.buckets connection, which it opens if necessary, and
+// returns that connection. Only one goroutine may use it at a time.
 func (c *connection) bucket(ctx context.Context, name string) (*kv.Client, error) {
 	c.mu.Lock()
 	client := c.buckets
@@ -157,8 +160,8 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 		case err == nil && !warmup.Complete:
 			loading[name] = true
 		case errors.Is(err, mcbp.StatusKeyNotFound), errors.Is(err, mcbp.StatusConfigOnly):
-			// Nodes return the same error for a bucket that does not exist and for one that they
-			// have just begun to load.
+			// Nodes return these errors both for a missing bucket and for one that they have just
+			// begun to load. The bucket's details tell the two apart.
 			details, err := client.BucketDetails(ctx, name)
 			loading[name] = err == nil && details.Type != "ClusterConfigOnly"
 		case err != nil:
@@ -303,8 +306,8 @@ func Diagnose(err error) Trouble {
 	return Trouble{Problem: cluster.NodeOther, Reason: fmt.Sprintf("%s: %v", at, err)}
 }
 
-// greeting returns the data that a program other than a KV engine has sent, or "" if the data is
-// not text.
+// greeting returns the malformed header in e as text, or "" if it isn't text. A textual header
+// shows that the address belongs to some service other than a KV engine.
 func greeting(e *mcbp.MalformedError) string {
 	text, _, _ := strings.Cut(string(e.Header[:]), "\r")
 	if text = strings.TrimRight(text, "\x00\n"); len(text) < 4 || printableText([]byte(text)) != text {

@@ -27,15 +27,16 @@ const (
 type crashLoop struct {
 	// isStopped means that the engine has refused a connection, and hasn't accepted one since.
 	isStopped bool
-	// started is when the engine accepted a connection after it had been stopped. It is zero while
-	// the engine is stopped, and if its start wasn't seen.
+	// started is when the engine accepted a connection after it had been stopped. It is zero if the
+	// engine is stopped, or if its start wasn't seen.
 	started time.Time
 	// count is the number of early crashes in a row. first is when the first of them happened.
 	count int
 	first time.Time
 }
 
-// handleExit records that the engine refuses connections. isClean means that it was told to stop.
+// handleExit records that the engine's process has exited. isClean means that this was an orderly
+// shutdown rather than a crash.
 func (l *crashLoop) handleExit(isClean bool, now time.Time) {
 	wasEarly := !l.started.IsZero() && now.Sub(l.started) < stableUptime
 	switch {
@@ -58,9 +59,9 @@ func (l *crashLoop) handleStart(now time.Time) {
 	}
 }
 
-// handleCleanStop resets the count of crashes if one of them turns out to have been a clean stop.
-// That can come out late, because the node's agent may not report a clean stop until the engine is
-// back.
+// handleCleanStop resets the count if one of the supposed crashes turns out to have been a clean
+// stop, because only consecutive crashes make a loop. The node's agent may not report a clean stop
+// until the engine is back.
 func (l *crashLoop) handleCleanStop(at time.Time) {
 	if l.count > 0 && at.After(l.first) {
 		l.count = 0
@@ -81,24 +82,23 @@ func (l *crashLoop) describe() string {
 		l.count, formatTime(l.first))
 }
 
-// restartDetector recognises an engine restart that was too quick for any attempt to connect to be
-// refused, which is the usual sign of a restart. It relies on the engine having to load its buckets
-// again.
+// restartDetector recognises very quick restarts of an engine. A restart normally shows as a
+// refused connection, but a quick one can fall between two attempts to connect. The detector
+// notices instead that the engine is loading its buckets again.
 type restartDetector struct {
 	// unready is the result of the latest check of the buckets. It has an entry for each bucket
 	// that the engine didn't serve, which is true if the engine was loading that bucket. isKnown is
 	// false before the first check.
 	unready map[string]bool
 	isKnown bool
-	// hasReconnected means that a connection has ended since that check, and that the next
-	// connection was accepted without any refusal.
+	// hasReconnected means that the connection was lost after the latest check of the buckets, and
+	// that the engine didn't refuse any attempt to reconnect.
 	hasReconnected bool
 }
 
-// observe takes in a check of the buckets, and reports whether the check shows that the engine has
-// restarted without refusing a connection. While an engine runs, each bucket's state only advances:
-// from missing to loading, and from loading to served. So a bucket that is back in an earlier state
-// means that the engine has restarted.
+// observe records the result of a check of the buckets, and reports whether it reveals a restart of
+// the engine. While an engine runs, each bucket's state only advances: from missing to loading, and
+// from loading to served. A bucket that is back in an earlier state therefore implies a restart.
 func (d *restartDetector) observe(unready map[string]bool) (hasRestarted bool) {
 	before := *d
 	*d = restartDetector{unready: unready, isKnown: true}

@@ -11,17 +11,17 @@ import (
 // Reading a bucket's usage is expensive: the engine visits every vbucket, and sends about a
 // thousand statistics. So each health check only reads the busy buckets, and one of the idle
 // buckets, chosen round-robin. For the other idle buckets it reuses the last reading, unless there
-// is a sign of a change. The table shows how the check notices each kind of change:
+// is a sign of a change:
 //
-//	what changes                        how the check knows
-//	failed reads or writes              it asks for these two counters
-//	documents, and so their memory      the poll of the copies has just listed the bucket's seqnos
-//	operations, refused writes          the engine has counted more requests than the buckets that were read
-//	a hanging disk, open connections    every bucket's statistics have these for the whole engine
+//   - Disk failures show in two counters, which the check fetches separately.
+//   - Changes to documents show in the seqnos, which the janitor polls anyway.
+//   - Client requests show in the engine's total request count, which then grows by more than the
+//     other buckets account for.
 //
-// The remaining statistics, such as the quota or the size of the files after a compaction, are
-// updated at the bucket's next reading. Embedded nodes don't count requests, so none of their
-// buckets is ever idle.
+// Hanging disk operations and open connections are reported for the whole engine, with any bucket's
+// statistics. The remaining statistics, such as the quota or the size of the files after a
+// compaction, are updated at the bucket's next reading. Embedded nodes don't count requests, so
+// none of their buckets is ever idle.
 
 // IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, or
 // zero if no recent poll has shown that.
@@ -41,10 +41,10 @@ type usageReader struct {
 	last map[string]usageReading
 	// count is how many times any bucket's statistics have been read.
 	count uint64
-	// others detects requests to idle buckets without reading those buckets. It is the engine's
-	// total request count, minus each bucket's count as of its last reading. If this difference is
-	// unchanged at the next check, none of the unread buckets has had a request. It needn't be
-	// zero: for example, it includes the requests to deleted buckets.
+	// The field others is the engine's total request count, minus the last known count of each
+	// bucket. A request to a bucket whose statistics were skipped raises only the total, and so
+	// shows as a change in this value. The value needn't be zero: it includes the requests to
+	// deleted buckets, for example.
 	others uint64
 }
 
@@ -59,7 +59,8 @@ type usageReading struct {
 	// idle means that nothing has happened in the bucket since its usage was previously read, and
 	// that the bucket has no problem.
 	idle bool
-	// since is the result of [IdleSince] just before the reading.
+	// since is when the bucket's copies became idle, as [IdleSince] reported just before these
+	// statistics were fetched.
 	since time.Time
 }
 
@@ -93,11 +94,8 @@ func (u *usageReader) read(ctx context.Context, engine bucketReader, buckets []s
 }
 
 // due splits the buckets into those whose statistics must be read now, and idle ones that may be
-// skipped. The first list has the idle bucket with the oldest reading, followed by all busy
-// buckets.
-//
-// The busy buckets come last because their request counts are compared with the engine's total,
-// which is taken from the final reading. As few requests as possible should arrive in between.
+// skipped. The first list has all busy buckets, and also the idle bucket with the oldest
+// statistics, so that every bucket is refreshed eventually.
 func (u *usageReader) due(buckets []string) (due, idle []string) {
 	for _, name := range buckets {
 		if u.last[name].idle {
@@ -108,6 +106,8 @@ func (u *usageReader) due(buckets []string) (due, idle []string) {
 	}
 	slices.SortFunc(idle, func(a, b string) int { return cmp.Compare(u.last[a].number, u.last[b].number) })
 	refreshed := min(1, len(idle))
+	// Read the busy buckets last. Any request that arrives between a bucket's reading and the final
+	// one looks like a request to an idle bucket, and causes needless readings.
 	return slices.Concat(idle[:refreshed], due), idle[refreshed:]
 }
 
@@ -125,9 +125,9 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	was, known := u.last[bucket]
 	reading := usageReading{since: engine.idleSince(ctx, bucket)}
 	if unrequested && reading.since.Equal(was.since) {
-		// Check the failure counters even without requests: backups and other DCP clients also read
-		// from disk, but the engine doesn't count their requests. If this query fails, the full
-		// reading below reports any error.
+		// The bucket looks idle, but backups and other DCP clients read from disk without raising
+		// its request count. So check the counters of disk failures before skipping it. If this
+		// query fails, fetch all statistics, which reports any lasting error.
 		if stats, err := engine.failures(ctx, bucket); err == nil && stats.failures() == was.failures {
 			return nil
 		}

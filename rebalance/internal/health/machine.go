@@ -27,8 +27,8 @@ const (
 	// maxConnecting is how many attempts to connect start at once. A login keeps a core busy for
 	// some milliseconds.
 	maxConnecting = 32
-	// bucketInterval is the time between two checks of a node's buckets. maxBucketChecks limits how
-	// many start at once in large clusters.
+	// bucketInterval is the time between two checks of a node's buckets. maxBucketChecks is how
+	// many nodes may begin such a check at once.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
 	// bucketDelay offsets the checks of a node's buckets, so that each runs just after the
@@ -66,7 +66,7 @@ type node struct {
 	connected bool
 	since     time.Time
 	// The field asking means that a check, or an attempt to connect, is in progress. The field
-	// asked is when the first check or attempt since the node's last answer began.
+	// asked is when the oldest unanswered check or attempt began.
 	asking bool
 	asked  time.Time
 	// heard is when the node last sent a byte on any connection.
@@ -149,7 +149,8 @@ func (m *machine) tick(names []string, now time.Time) (effects []effect) {
 	return append(append(effects, m.ask(now)...), m.inspect(now)...)
 }
 
-// ask returns the nodes to check now.
+// ask returns an [ask] effect for each node that is due for a health check or an attempt to
+// connect.
 func (m *machine) ask(now time.Time) (effects []effect) {
 	var away []*node
 	begin := func(n *node) {
@@ -236,8 +237,9 @@ func (m *machine) follow(names []string, now time.Time) {
 	m.nodes, m.order = known, names
 }
 
-// needsLastHeard reports whether the nodes' last-heard times are needed now, because a node may be
-// about to change its state. Collecting them is slow with many replications.
+// needsLastHeard reports whether to call [Options].Heard now, because recent traffic could decide
+// whether a node counts as down. The call is avoided otherwise, since it is slow when there are
+// many replication connections.
 func (m *machine) needsLastHeard(now time.Time) bool {
 	m.discountSuspension(now)
 	again := now.Sub(m.collected) >= m.interval
@@ -290,12 +292,11 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 	return m.updateState(n, now)
 }
 
-// handleDisconnect handles the end of a connection, and schedules the next attempt to connect. Only
-// that attempt reveals why the connection has ended.
+// handleDisconnect handles the end of a connection, and schedules the next attempt to connect.
 //
-// The attempt starts at once, unless the connection was very short-lived. Even then it is only
-// delayed briefly. An engine that has crashed may soon be serving again, and an attempt that came
-// after that would see no sign of the crash.
+// That attempt must come soon, because a refused connection is what distinguishes a crash from a
+// network fault, and a crashed engine may be back quickly. There is only a brief delay after a very
+// short-lived connection.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -452,8 +453,8 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 }
 
 // silentSince returns when a node became unresponsive. That is normally when it last sent
-// something. But if that was long before the check that it hasn't answered, silentSince returns the
-// start of that check, because the node wasn't checked in between.
+// something. But if the node then went unchecked for a long time, its silence only counts from the
+// first unanswered check.
 func (m *machine) silentSince(n *node) time.Time {
 	if n.heard.After(n.asked.Add(-2 * m.interval)) {
 		return n.heard
@@ -530,7 +531,8 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if reason := strings.Trim(cmp.Or(n.Refuses, n.Full)+"; "+n.Machine.Unwritable, "; "); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
 	}
-	// Without a bucket there are no failed writes to reveal a full disk, so check the free space.
+	// A full disk normally shows as failed writes in a bucket. If the node has no bucket, check the
+	// free space instead.
 	if disk := n.Machine.Disk; len(n.buckets.signs) == 0 && disk.Size > 0 && disk.Free < minFreeDisk {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "its disk is full", Since: now}
 	}
@@ -550,7 +552,8 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	return Node{State: cluster.NodeUp, Since: now}
 }
 
-// trouble returns a failure if the node has not served some buckets for too long.
+// trouble returns the node's [Trouble] if a bucket can't be loaded, or has been loading or missing
+// for at least [loadTime]. Otherwise it returns the zero value.
 func (c bucketCheck) trouble(now time.Time) Trouble {
 	var loading, missing []string
 	for _, bucket := range slices.Sorted(maps.Keys(c.unready)) {

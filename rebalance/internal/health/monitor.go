@@ -38,8 +38,9 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
-	// Former returns the buckets that a failed-over node may still have. The monitor reads their
-	// statistics, because nothing else shows whether that node's disk works. Former may be nil.
+	// Former returns the buckets that a node had before it was failed over, and may still have. The
+	// monitor keeps reading their statistics, because disk failures only show in a bucket's
+	// statistics. Former may be nil.
 	Former func(node string) []string
 	// Connect connects to a node, whose address may have changed since the last call. If Connect is
 	// nil, no node is checked.
@@ -137,8 +138,8 @@ func (m *Monitor) LastHeard(name string) time.Time {
 	return m.heard[name]
 }
 
-// Interrupted returns when a node last sent something before its last outage or reconnection, or
-// zero. If its engine was restarted, it served clients until about then.
+// Interrupted returns roughly when a node's most recent outage or loss of connection began, or zero
+// if there was none. The time is that of the last data received beforehand.
 func (m *Monitor) Interrupted(name string) time.Time { return m.Node(name).interrupted }
 
 // Listen wraps a dialer to record when the node sends something.
@@ -414,8 +415,8 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 
 // formerUsage returns the usage of the buckets that a failed-over node still has.
 //
-// It clears their memory limit, so that the node never counts as out of memory. That would keep the
-// node from being added back, yet only the rebalance that adds it back can free its memory.
+// It clears their memory limit, because a node that counts as out of memory isn't added back. Such
+// a node would be stuck: only the rebalance that adds it back can free its memory.
 func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
 	unready, err := connection.Unready(ctx, buckets)
 	if err != nil {
@@ -500,8 +501,9 @@ func (m *Monitor) requestsTo(node string) requestScope {
 	return p
 }
 
-// noteSilence cancels the requests to a node that has become unresponsive. Requests after the
-// node's return get a new context. m.mu must be held.
+// noteSilence cancels the context that all requests to a node share, if the node has become
+// unresponsive. Once the node is back, it discards that context, so that later requests get a new
+// one. m.mu must be held.
 func (m *Monitor) noteSilence(n Node) {
 	p, waited := m.requests[n.Name]
 	switch {

@@ -16,9 +16,11 @@ type Node struct {
 	// Since is when the node entered State. For an unresponsive node, this is when the node last
 	// sent something.
 	Since time.Time
-	// LastHeard is when the node last sent something, if it is [Node.Gone] and was up before.
+	// LastHeard is when the node last sent something. It is zero unless the node has gone directly
+	// from being up to being [Node.Gone].
 	LastHeard time.Time
-	// interrupted is when the node last sent something before its last outage or reconnection.
+	// interrupted is the result of [Monitor.Interrupted]: roughly when the node's most recent
+	// outage or loss of connection began.
 	interrupted time.Time
 	// Problem is why the node is down, or a problem of a node that is up. Reason describes it in a
 	// sentence.
@@ -30,14 +32,16 @@ type Node struct {
 	// Exited means that the node is down, and that its agent has proof that the engine's process
 	// has ended.
 	Exited bool
-	// FullBuckets is a space-separated list of the buckets that lack memory, if lack of memory is
-	// the only problem of a full node. It is a string so that Node values are comparable.
+	// FullBuckets is a space-separated list of the buckets that are out of memory on the node. It
+	// is only set if Problem is [cluster.NodeFull] and has no other cause, such as a full disk. It
+	// is a string so that Node values are comparable.
 	FullBuckets string
 	// unserved is a space-separated list of the buckets that a starting node lacks or is still
 	// loading.
 	unserved string
-	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that
-	// no agent has measured the disk since.
+	// DiskWasFull means that the node's disk writes were failing when last observed. Only buckets
+	// report such failures, so if the node loses all its buckets, the flag stays set until an agent
+	// measures the disk.
 	DiskWasFull bool
 	// Refuses is the reason why a bucket can't admit clients until it is reloaded, or "".
 	Refuses string

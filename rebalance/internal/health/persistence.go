@@ -21,11 +21,12 @@ const (
 	stallTimeout = time.Minute
 	// unpersistedWarning is the age of an unpersisted change that causes a warning.
 	unpersistedWarning = 5 * time.Minute
-	// pollLifetime is how long a poll counts as current. After a longer gap, nothing is known about
-	// what the node did meanwhile, so the ages of unpersisted changes are counted afresh.
+	// pollLifetime is the longest gap between two polls over which a [backlog] is kept. After a
+	// longer gap, nothing is known about what the node persisted meanwhile, so the backlog starts
+	// afresh.
 	pollLifetime = 10 * time.Second
-	// A copy that has unpersisted changes gets a new [mark] every markInterval, until it has
-	// maxMarks of them.
+	// To tell how long changes have been waiting for the disk, a copy's high seqno is sampled every
+	// markInterval. Each copy keeps at most maxMarks such samples.
 	markInterval = 15 * time.Second
 	maxMarks     = 64
 )

@@ -41,7 +41,7 @@ func total(buckets map[string]Usage) (r Resources) {
 		r.DiskUsed += u.Disk.Used
 		r.DiskWaits = max(r.DiskWaits, u.Disk.PendingRead, u.Disk.PendingWrite)
 		if u.Disk.Free != nil && (!r.DiskFreeKnown || *u.Disk.Free < r.DiskFree) {
-			// Buckets usually share the file system.
+			// Buckets usually share a file system, so take the minimum rather than the sum.
 			r.DiskFree = *u.Disk.Free
 			r.DiskSize = u.Disk.Size
 			r.DiskFreeKnown = true
@@ -63,8 +63,8 @@ type Usage struct {
 	// RefusesTraffic means that the bucket doesn't admit clients. Agents before 1.3 don't report
 	// it.
 	RefusesTraffic bool `json:",omitempty"`
-	// Connections are those of the whole engine, which only reports them with a bucket's
-	// statistics.
+	// Connections counts the connections to the whole engine, not just to this bucket. It is here
+	// because the engine reports it with each bucket's statistics.
 	Connections cluster.NodeConnections `json:",omitzero"`
 }
 
@@ -74,8 +74,8 @@ type Memory struct {
 	// Full is the usage at which the node stops accepting data from replications. 0 means that it
 	// never does.
 	Full uint64
-	// Documents is the memory of documents, replicas included, that can't be ejected. Items is the
-	// number of documents.
+	// Documents is the part of the documents' memory that ejection can't free. Items is the number
+	// of all documents. Both include replicas.
 	Documents, Items uint64
 	// Ejects says which kind of data the node ejects from memory to make room.
 	Ejects Ejection
@@ -88,8 +88,8 @@ type Memory struct {
 	Ephemeral Ephemeral `json:",omitzero"`
 }
 
-// Ejection is the kind of data that a node can eject from memory, because it is on disk or because
-// the bucket is a cache.
+// Ejection says what a node may drop from a bucket's memory to make room: nothing, values, or whole
+// documents.
 type Ejection int
 
 // The kinds of data that nodes eject.
@@ -106,8 +106,8 @@ type Disk struct {
 	// Used is the size of the files, Data the size of the live data in them. Reusable is the space
 	// that new data can use without growing the files, or after a compaction.
 	Used, Data, Reusable uint64
-	// Free is the free space of the file system. Embedded nodes report it, and [Disk.Measure] adds
-	// it for others.
+	// Free is the free space of the file system, or nil if that is unknown. If the engine doesn't
+	// report it, [Disk.Measure] fills it in.
 	Free *uint64
 	// Size and Device are as in [hoststat.Space].
 	Size, Device uint64 `json:",omitempty"`
@@ -260,7 +260,7 @@ func (s statistics) requests() (bucket, all uint64, ok bool) {
 	return reads + writes, all, errors.Join(noReads, noWrites, noTotal) == nil
 }
 
-// evictionPolicy reads the bucket's policy. Embedded nodes only eject from caches.
+// evictionPolicy returns what the bucket ejects from memory to make room.
 func (s statistics) evictionPolicy() Ejection {
 	switch {
 	case s["ep_bucket_type"] == "ephemeral" && s["ep_ephemeral_full_policy"] == "auto_delete":

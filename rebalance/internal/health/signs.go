@@ -13,8 +13,8 @@ import (
 // in the engine's counters, so this file compares the counters from one check to the next.
 
 const (
-	// failureWindow is how long a failed read or write counts as a problem. Engines retry writes
-	// constantly.
+	// failureWindow is how long a failed read or write counts as a problem. It can be short,
+	// because engines keep retrying failed writes, so a lasting fault keeps producing new failures.
 	failureWindow = 10 * time.Second
 	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging
 	// disk reports no errors.
@@ -188,7 +188,7 @@ type outages [3]time.Time
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
 // dropCurrent forgets the outage that began at the given time, because it turned out to be a
-// deliberate stop of the engine. It then takes another crash for the node to count as flapping.
+// deliberate stop of the engine. Deliberate stops don't count towards flapping.
 func (o *outages) dropCurrent(since time.Time) {
 	if !o[2].Before(since) {
 		*o = outages{{}, o[0], o[1]}

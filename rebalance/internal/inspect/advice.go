@@ -122,12 +122,11 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 	}
 }
 
-// evadesFailover reports whether automatic failover can't be relied on to handle a node that is
-// down. The duration is how long a node must be down before it is failed over. There are two such
-// cases:
-//   - The node is flapping. Its downtime restarts from zero each time it comes back.
-//   - The engine has been in a crash loop for longer than that duration. The whole loop counts as
-//     downtime, so something else must be preventing the failover.
+// evadesFailover reports whether automatic failover, with the given delay, can't be relied on to
+// handle a node that is down. That is so in two cases:
+//   - The node is flapping, so its downtime restarts from zero each time it comes back.
+//   - The engine has been in a crash loop for longer than the delay. It should have been failed
+//     over by now, so something is preventing that.
 func evadesFailover(n health.Node, after time.Duration) bool {
 	if n.CrashingSince.IsZero() {
 		return n.IsFlapping
@@ -137,10 +136,6 @@ func evadesFailover(n health.Node, after time.Duration) bool {
 
 // startOrFailOver advises the operator to start the nodes that are down, or to fail them over. The
 // last argument lists the nodes that are up, but too slow to answer the manager's polls.
-//
-// It doesn't suggest a failover if a down node may still be serving clients, and one of the slow
-// nodes would have to take over from it. That failover could stop halfway, and take working
-// vbuckets offline.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
 	var mayServe, slow []string
 	for _, n := range statuses {
@@ -155,6 +150,9 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 			}
 		}
 	}
+	// A node that looks down may still be serving clients. Don't suggest a failover if a slow node
+	// would have to take over from it: if the slow node didn't answer, the failover would stop
+	// halfway, and take working vbuckets offline.
 	if len(slow) > 0 {
 		return cluster.Remedy(advice.NeededNodesDown(down,
 			"a failover may not complete until the manager's connection to "+advice.And(slow)+" works again"))
@@ -202,7 +200,8 @@ func badDisk(n cluster.NodeStatus) bool {
 	return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing || n.Problem == cluster.NodeNotPersisting
 }
 
-// neededFor returns the nodes that have the data that a failover would lose.
+// neededFor returns the nodes that make a failover unsafe: those of e.Nodes that hold the data that
+// would be lost.
 func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []string) {
 	for _, doc := range docs {
 		vbs := slices.Clone(e.Lost[doc.Name])
@@ -216,9 +215,11 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 	return lists.Intersect(e.Nodes, nodes)
 }
 
-// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all
-// nodes named in maps are up. The argument held means that some vbuckets need an operator's
-// decision before a rebalance. The function safe reports whether a node can be failed over.
+// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas. It
+// assumes that no bucket is waiting for an active member that is down.
+//
+// The boolean means that some vbuckets need an operator's decision before a rebalance. The function
+// reports whether a node's unfinished failover can safely be completed.
 func adviceForMissingCopies(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool,
 ) (ways []cluster.Remedy) {
@@ -289,20 +290,20 @@ func adviceForMissingCopies(
 	return ways
 }
 
-// plans describes the work that the manager or an operator has already decided on. Advice must not
-// cancel it.
+// plans describes the work that the manager or an operator has already decided on. The status must
+// not recommend a command that would cancel this work.
 type plans struct {
 	// The field awaited lists the nodes that the manager will add back. The field unhealthy lists
 	// those of them that have to be repaired first.
 	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
-	// halfBack means that a node was added back, but needs an operator to rejoin its
-	// remaining buckets.
+	// halfBack means that a node was added back, but won't rejoin all its buckets until an operator
+	// runs a rebalance.
 	halfBack bool
-	// The field leaving lists the nodes that an operator's unfinished rebalance is taking out. The
-	// field finish is the advice on how to complete that rebalance. Both are nil while the cluster
-	// may still need these nodes.
+	// The field leaving lists the nodes that an operator's unfinished rebalance is taking out, and
+	// finish is the advice on how to complete that rebalance. They are only set if completing it
+	// would lose no data and leave enough nodes for the replicas.
 	leaving []string
 	finish  []cluster.Remedy
 }
@@ -344,9 +345,9 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	return p
 }
 
-// adviceForStoppedFailover returns advice if an operator's graceful failover was interrupted,
-// because another node had to hand over its actives before a planned stop. The advice says how to
-// continue the failover.
+// adviceForStoppedFailover returns advice on how to continue an operator's graceful failover that
+// was interrupted. The manager interrupts one when another node is about to stop, and needs to move
+// its own actives away first.
 func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []cluster.Return) ([]cluster.Remedy, error) {
 	l := in.Members.Latest().Healing.Leaving
 	nodes := lists.Intersect(l.Nodes, settings.NamesOf(in.Members.Active()))
@@ -375,8 +376,8 @@ func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
 		slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return len(repairs[doc.Name].Bucket.Kept) > 0 })
 }
 
-// remaining returns the advice for a cluster that lacks no copies, but still has unfinished work:
-// an operator's removal of nodes, or a node that has only rejoined some of its buckets.
+// remaining returns the advice for a cluster that has all its copies, but where nodes have yet to
+// be removed, or a node that was added back has yet to get all its vbuckets.
 func (p plans) remaining() []cluster.Remedy {
 	if p.finish == nil && p.halfBack {
 		return remedies(advice.Healed(nil))

@@ -104,7 +104,8 @@ func adviceForClients(problems []cluster.HealthProblem) (cures []cluster.Remedy)
 // adviceForStalledDisks gives advice for nodes that have stopped writing to disk. The advice says
 // how to save the changes that those nodes only have in memory.
 func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures []cluster.Remedy) {
-	// A vbucket that an unsafe failover has lost is in no chain, but its former node still has it.
+	// If an unsafe failover has lost a vbucket, the map no longer says which node had it. Any of
+	// the stalled nodes might then hold the only copy.
 	hasLostVBuckets := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool {
 		return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == "" })
 	})

@@ -35,7 +35,7 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 	if int(vb) >= len(doc.Map) {
 		return nil, &cluster.NoSuchVBucketError{Bucket: bucket, VB: vb, VBuckets: len(doc.Map)}
 	}
-	// Nodes that were failed over may have the only data.
+	// Ask the failed-over nodes too, because they may have the only copy of the vbucket.
 	names := lists.Union(doc.Map[vb].Members(), targetOf(doc, vb).Members(), doc.Servers, settings.NamesOf(in.Members.FailedOver()))
 	answers, silent := engineconn.Each(names, func(node string) (cluster.ExplainedCopy, error) { return in.ask(ctx, bucket, node, vb) })
 	if ctx.Err() != nil {
@@ -77,8 +77,8 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 	return explanation, nil
 }
 
-// ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection
-// to the node, so that it does not have to wait for anything else.
+// ask fetches the state of a node's copy of a vbucket, and of the DCP stream that feeds the copy.
+// It uses a separate connection to the node, so that it doesn't queue behind other requests.
 func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
 	explainedCopy := cluster.ExplainedCopy{Node: node}
 	output, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})
@@ -139,7 +139,7 @@ func roleIn(chain vbmap.Chain, node string) string {
 type vbucketFacts struct {
 	doc store.BucketDoc
 	vb  uint16
-	// copies are as reported by the nodes.
+	// failedOver names the members that are failed over, and active names all other members.
 	copies []cluster.ExplainedCopy
 	// active and failedOver are the names of the active and the failed-over members.
 	active, failedOver []string

@@ -38,7 +38,8 @@ func (in *Inspector) collectCompactions(out chan<- prometheus.Metric, doc store.
 }
 
 // failingCompactions returns a bucket's files whose compactions keep failing. It leaves out the
-// copies that are outside their chains, because their files don't grow.
+// copies that the map no longer lists. Those get no writes, so their files won't grow for lack of
+// compaction.
 func (in *Inspector) failingCompactions(doc store.BucketDoc) []compaction.Failure {
 	return slices.DeleteFunc(in.FailingCompactions(doc.Name), func(f compaction.Failure) bool {
 		return int(f.VB) >= len(doc.Map) || !doc.Map[f.VB].Contains(f.Node)

@@ -68,9 +68,8 @@ type Parts struct {
 	Engines      enginecmd.Send
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
-	// AgentAnswers helps to detect mixed-up addresses. Given the names of two nodes, it reports
-	// whether the first node's agent answers at the address that is configured for the second
-	// node's agent.
+	// AgentAnswers reports whether the agent address that is configured for node actually leads to
+	// the agent of other. It helps to detect mixed-up addresses.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
 	// Differences lists the engines whose settings for a bucket differ from those in the store.

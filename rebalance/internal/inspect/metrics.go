@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 )
 
-// Events are counted when they are published; the state is read from the snapshot when the metrics
-// are scraped. Labels are bucket names or fixed words, never vbuckets.
+// Counters are updated as the cluster's events are published, whereas gauges are computed when the
+// metrics are scraped. Labels are bucket names or fixed words, never vbuckets.
 
 // gaugeDescs describes all gauges. [newDesc] fills it while the package is initialised.
 var gaugeDescs []*prometheus.Desc

@@ -13,13 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// offerRebuild adds the advice to rebuild the missing replicas on the surviving nodes first, ahead
-// of the advice to rebalance. That restores durable writes sooner than waiting for a new node to
-// receive all the data.
-//
-// The advice is only added if the surviving nodes are enough for durable writes, and a replacement
-// node has been or may be added. It isn't added if a failed-over node has been added back, because
-// reusing that node's copies is faster.
+// offerRebuild inserts [advice.RebuildFirst] ahead of the advice to rebalance, if rebuilding the
+// missing replicas on the surviving nodes would restore durable writes sooner than filling a new
+// node.
 func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, ways []cluster.Remedy) []cluster.Remedy {
 	i := slices.Index(ways, cluster.Remedy(advice.TooFewReplicas()))
 	if i < 0 || in.AutoFailover.Status().Rebuild != nil {
@@ -31,6 +27,9 @@ func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, w
 		helps := func(chain vbmap.Chain) bool {
 			return !insync.Durable(chain) && insync.Majority(len(survivors), len(chain))
 		}
+		// The advice only matters if a new node has been or may be added, because a rebalance would
+		// then build the replicas there. If a failed-over node has been added back, reusing its
+		// copies is faster than a rebuild.
 		replacing := len(in.Members.FailedOver()) > 0 || len(lists.Exclude(active, survivors...)) > 0
 		if replacing && slices.ContainsFunc(doc.Map, helps) && !in.Orchestrator.HasAddedBack(ctx, doc) {
 			return slices.Insert(ways, i, cluster.Remedy(advice.RebuildFirst()))

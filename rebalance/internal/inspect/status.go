@@ -108,10 +108,11 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// The janitor has left this vbucket unrepaired, which normally calls for an operator's
-			// decision. Two of its reasons don't count here:
+			// A vbucket that the janitor has left unrepaired normally needs an operator's decision,
+			// with two exceptions:
 			//
-			//   - It was waiting for nodes. By now, those are up or failed over.
+			//   - The janitor was merely waiting for nodes. [adviceForNodesDown] covers any that
+			//     are still down.
 			//   - The vbucket is lost. The map already shows that.
 			kind := cluster.KindOfHold(why)
 			held = held || (kind != cluster.HeldWaiting && kind != cluster.HeldLost)
@@ -120,17 +121,18 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	}
 	plans := in.plans(ctx, docs, status.Returns)
 	if status.Advice == nil && settled {
-		// Leave out the nodes that the manager will add back by itself, so that the operator isn't
-		// advised to add them back. The advice is then the same as if those nodes were down.
+		// Don't advise the operator to add back nodes that the manager will add back by itself.
+		// [adviceForMissingCopies] only gives that advice for nodes that are listed as up, so drop
+		// these nodes from the list.
 		available := slices.DeleteFunc(slices.Clone(status.Nodes), func(n cluster.NodeStatus) bool {
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
 			// Report whether it is safe to advise failing the node over.
 			//
-			// If the janitor's last run was waiting for nodes that have since come back, the
-			// manager's view of what a failover would lose is out of date, and the failover may be
-			// refused. Adding the node back works even then, so prefer that if it is possible.
+			// If some nodes didn't answer the janitor's last run, the manager's knowledge of their
+			// copies is out of date, and a failover may be refused. Adding the node back still
+			// works, so prefer that if it is possible.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false

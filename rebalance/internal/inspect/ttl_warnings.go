@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// raisedTTLShown is how long the status warns that a maximum TTL was raised. The status has to do
-// so because applications raise the maximum TTLs of collections through SDKs, which can't pass on a
-// warning.
+// raisedTTLShown is how long the status warns, after a maximum TTL was raised, that existing
+// documents still expire by the old limit. The warning is in the status because applications make
+// such changes through SDKs, which can't pass on a warning.
 const raisedTTLShown = 7 * 24 * time.Hour
 
 // ttlWarnings says where documents may expire earlier than the current limits suggest.

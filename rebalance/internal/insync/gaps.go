@@ -10,14 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. A
-// copy's own state doesn't show whether it is in sync. Nor does comparing the copies that are left
-// after a failure, because all of them may have missed the same change. So the tracker records a
-// gap early, while some copy still has every change.
+// A copy is in sync if it has every change that was acknowledged more than [maxLag] ago. That can't
+// be determined after a failure, because all surviving copies may have missed the same change. So
+// the tracker records a [Gap] as soon as a copy falls behind, while some copy still has every
+// change.
 //
-// A copy is in one of three states: "in sync" if it has no [Gap], "forgot" if its gap has Forgot
-// set, and otherwise "behind". Each poll finds at most one event for each copy, and this table
-// gives the copy's next state:
+// A copy is in one of three states: "in sync" if it has no Gap, "forgot" if it may even lack
+// durable writes that it has confirmed, and otherwise "behind". Each poll finds at most one event
+// for each copy, and this table gives the copy's next state:
 //
 //	state \ event   fell behind   lost data   caught up
 //	in sync         behind        forgot      in sync
@@ -29,8 +29,8 @@ import (
 //
 // The manager's own actions change the state too, between polls:
 //
-//   - A copy that joins a chain without a move, or that may be rolled back, enters the state
-//     "forgot".
+//   - A copy that joins a chain without being filled first, or that may be rolled back, can't be
+//     trusted to have any particular write. It enters the state "forgot".
 //   - A copy that a move has built enters the state "in sync".
 //   - A copy that is made active enters the state "in sync". If it may lack changes, that is
 //     recorded as a loss.
@@ -42,8 +42,9 @@ type Gap struct {
 	// because no manager was watching, or because the copy is missing.
 	Since time.Time
 	// Forgot means that the copy may even lack durable writes that it has confirmed. That is so if
-	// its engine was killed or given older files, if it may have been rolled back, or if it is new.
-	// A failover can't rely on such a copy, and counts it like a voter that is lost.
+	// its engine was killed or restarted with outdated data files, if it may have been rolled back,
+	// or if it is new. When a failover checks that durable writes will survive, it counts such a
+	// copy as lost.
 	Forgot bool
 	// Undecided means that Forgot was only set as a precaution after a restart. The vbucket's other
 	// copies haven't all answered yet, and may still prove that this copy lost nothing: see
@@ -51,9 +52,9 @@ type Gap struct {
 	//
 	// Invariant: Undecided is only set together with Forgot.
 	Undecided bool
-	// Excluded means that the replica is proved to be out of its active's topology, so it is not a
-	// voter. A failover needn't wait for this replica. If the replica has plain writes that no
-	// other copy has, the failover may lose them.
+	// Excluded means that the replica is proved to be out of its active's topology, so no durable
+	// write depends on it. A failover can therefore go ahead without hearing from this replica, but
+	// may lose plain writes that no other copy has.
 	//
 	// Invariant: Excluded is cleared in the store before a topology that names the replica is sent.
 	Excluded bool
@@ -111,19 +112,20 @@ type Poll struct {
 	Map vbmap.Map
 	// Answers has an entry for each node that has answered.
 	Answers map[string]workercmd.Copies
-	// Successors maps each vbucket that has a [SoleSuccessor] to that node.
+	// Successors has, by vbucket, the node to which a rebalance is moving the active, if the
+	// vbucket will have no replicas: see [SoleSuccessor].
 	Successors map[uint16]string
 	// Heard lists the nodes that haven't answered, but may still be serving clients, because other
 	// nodes receive traffic from their engines.
 	Heard []string
-	// Newest says how old the files of restarted nodes are. For each node that [Tracker.Suspects]
-	// has named, it has the time of the newest change in the node's files. The time is zero if the
-	// files are not the ones that the node last used. A node has no entry if the age of its files
-	// couldn't be read.
+	// Newest has the time of the newest change in the data files of each restarted node that
+	// [Tracker.Suspects] has named. A zero time means that the files have been replaced. A node has
+	// no entry if the time couldn't be read.
 	Newest map[string]time.Time
 }
 
-// poll is a [Poll] while it is being evaluated.
+// poll is a [Poll], together with the working state that the [Tracker] needs while it processes the
+// answers.
 type poll struct {
 	Poll
 	// before are the gaps as they were before this poll.
@@ -137,8 +139,8 @@ type poll struct {
 	suspect bool
 }
 
-// member is a copy in a chain, together with the node that has the chain's active. It may be the
-// active itself.
+// member identifies a copy in a chain, whether active or replica, and names the node that has the
+// chain's active.
 type member struct {
 	Key
 	active string
@@ -166,9 +168,9 @@ func (p *poll) isStreaming(c member) bool {
 // changed. That time tells the next manager until when the copies were watched.
 const storeInterval = time.Minute
 
-// Observe evaluates a poll in full: it detects restarts, opens and closes gaps, and advances the
-// proofs that copies are no longer voters. Nothing else may have changed the bucket during the
-// poll. For polls that may overlap with other operations, use [Tracker.Watch].
+// Observe evaluates a poll in full: it detects restarts, updates which copies are in sync, and
+// works out which copies no longer count towards durable writes. Nothing else may have changed the
+// bucket during the poll. For polls that may overlap with other operations, use [Tracker.Watch].
 func (t *Tracker) Observe(in Poll) {
 	p := &poll{Poll: in, restarts: map[string]restart{}}
 	for name, newest := range p.Newest {
@@ -210,8 +212,8 @@ func (t *Tracker) Observe(in Poll) {
 	}
 }
 
-// judge uses a poll to update which copies are in sync, and to advance each [proof] that a copy no
-// longer counts towards durable writes. It returns the changes that each node has yet to persist.
+// judge uses a poll to update which copies are in sync, and which still count towards durable
+// writes. It returns the changes that each node has yet to persist.
 func (t *Tracker) judge(p *poll) disks {
 	goals, disks := map[Key]uint64{}, disks{}
 	t.gaps = make(map[Key]Gap, len(p.before))
@@ -255,8 +257,8 @@ func (t *Tracker) track(p *poll) bool {
 		served = served && p.serves(vb, chain.Active())
 		if t.recordLost && p.serves(vb, chain.Active()) {
 			// The tracker's stored record was unreadable, so every copy was marked as out of sync
-			// as a precaution. Undo that for an active that serves clients, because a manager only
-			// lets clients onto a node after it has dealt with any data loss there.
+			// as a precaution. An active that serves clients must be in sync, though: had it lost
+			// data, the manager would have dealt with that before admitting clients.
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -265,8 +267,8 @@ func (t *Tracker) track(p *poll) bool {
 	case served || p.suspect || p.hasDocuments():
 		t.tracking, t.dirty = true, true
 	case all(p.Map.Nodes(), p.hasAnswered):
-		// Nothing has been written yet, so no node can have lost anything so far. That is only
-		// certain if all nodes have answered, because a silent node may have documents.
+		// Every node has answered, and none has any documents in the bucket. So each node trivially
+		// has all changes up to now on disk.
 		for name := range p.Answers {
 			t.savedUntil[name], t.node(name).persisting = p.At, persistGoal{began: p.At}
 		}
@@ -306,15 +308,15 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The copy may have lost writes in a restart. Mark that as undecided if the other copies
-		// could still prove otherwise when they answer. They can only clear a suspicion that stems
-		// from the restart, so don't if there was already another reason to suspect a loss.
+		// The copy may have lost writes in a restart. The suspicion is provisional if the answers
+		// of the other copies could still disprove it, and if the restart is the only reason for
+		// it.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):
 		// The copy was suspected of having lost writes in a restart, but the other copies have now
-		// shown that it hasn't. If it is the active, it is in sync again. A replica keeps a gap
-		// until it has shown that it has caught up.
+		// shown that it hasn't. If it is the active, it is in sync again. A replica counts as
+		// behind until it has shown that it has caught up.
 		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
 	case !behind && (lagging || (c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c))):
 		return Gap{Since: since}, true
@@ -322,14 +324,14 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	return gap, behind
 }
 
-// hasCaughtUp reports whether a replica has reached its active's high seqno. The seqno from the
-// previous poll is good enough, because under load a replica may always trail the current one.
-//
-// The replica's node must also be open to clients. This matters after a restart, because an agent
-// of release 0.6 reopens the replica's stream before the manager has let clients back in.
+// hasCaughtUp reports whether a replica has reached its active's high seqno. The active's seqno
+// from the previous poll is good enough, because under load a replica may never match the current
+// one.
 func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
+	// After a restart, the replica must not count as in sync until the manager has checked it and
+	// readmitted clients. An agent of release 0.6 resumes replication before then.
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || (hasGoal && has >= goal))
 }
 
