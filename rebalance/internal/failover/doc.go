@@ -16,9 +16,10 @@
 //
 //   - The replica's agent has reconnected, or its node has a new address or agent, and the manager
 //     hasn't seen the replica's stream since.
-//   - The active died together with the leading manager. That only leaves the replica without proof
-//     if it happened within about 2 s of a takeover or of the bucket's creation, or if only one
-//     other node was replicating from the active's node.
+//   - The active died together with the leading manager, and the agents can't show that the replica
+//     kept up until then. That happens if no third node was replicating from the active's node, to
+//     confirm when it died. It can also happen within about 2 s of the bucket's creation or of a
+//     takeover.
 //
 // A replica that is silent for about 15 s is excluded from durable writes, if the other copies are
 // a majority.

@@ -28,8 +28,8 @@ type Failovers struct {
 	Health   *health.Monitor
 	Repairer *repair.Repairer
 	Events   *actors.Bus[cluster.Event]
-	// Automatic gets a copy of the event that is published on Events when an automatic failover
-	// ends.
+	// Automatic is the bus that tells package healing when an automatic failover has ended. The
+	// same event is also published on Events.
 	Automatic *actors.Bus[cluster.FailoverEnded]
 }
 
@@ -40,7 +40,8 @@ type Scope map[string]Part
 type Part struct {
 	// Nodes are the nodes that leave the bucket.
 	Nodes []string
-	// Emptied means that the copies on Nodes are proved to be gone.
+	// Emptied means that Nodes have lost their copies, because the bucket is ephemeral and their
+	// engines have exited. The failover then accepts the loss of data that only those copies had.
 	Emptied bool
 }
 

@@ -22,17 +22,18 @@ type facts struct {
 	// active and failedOver are the members, and statuses has the state of each.
 	active, failedOver []string
 	statuses           map[string]cluster.NodeStatus
-	// spared lists, by bucket, the failed-over nodes that this failover leaves in the bucket, with
-	// their copies: see [Failovers.storedFacts].
+	// spared lists, by bucket, the nodes that must not be removed from the bucket although they are
+	// already marked as failed over. [Failovers.storedFacts] explains why.
 	spared map[string][]string
 	// handedOver are the nodes that have left each bucket in a handover.
 	handedOver map[string][]string
-	// held is why a bucket must not be changed, or nil.
+	// held is set if any of the buckets in docs must not be changed at the moment. It gives the
+	// reason for the first such bucket.
 	held error
 	// losses has the changes that the surviving copies may lack, by bucket.
 	losses map[string][]cluster.PossibleLoss
-	// serving are the nodes of the request that may go on serving clients, because they can't be
-	// told to stop.
+	// serving lists the nodes to be failed over that might keep serving clients, because their
+	// agents are unreachable and can't be told to stop them.
 	serving []string
 }
 
@@ -103,12 +104,11 @@ func (f *facts) verdict() error {
 }
 
 // checkCollections refuses a failover that would lose a collection, because a leaving server has it
-// and a remaining server doesn't. That can only happen while the servers disagree about their
-// collections: see [collections.Conflict].
+// and a remaining server doesn't. That can only happen during a [collections.Conflict], for example
+// when two servers use the same ID for different collections.
 //
-// Not even an unsafe failover may override this refusal. It would leave a node with one of the
-// conflicting collections in some vbuckets and the other in others, while the node's manifest
-// showed only one.
+// Not even an unsafe failover may override this refusal. A node could end up with both of those
+// collections, in different vbuckets, while its manifest showed only one.
 func (f *facts) checkCollections() error {
 	for _, doc := range f.docs {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one

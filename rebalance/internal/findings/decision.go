@@ -9,37 +9,32 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Finding is what is known about the copies of one vbucket. The zero value means that nothing is
-// wrong, and allows every step. Methods don't modify a Finding, but return a new one. Its JSON has
-// been part of the store's format since 1.0.
+// Finding records which copies of one vbucket differ or are unreadable. The zero value means that
+// nothing is wrong. Methods don't modify a Finding, but return a new one. Its JSON has been part of
+// the store's format since 1.0.
 //
-// Provided that a comparison has seen each fault, these invariants hold after every step
-// (TestTheInvariantsHoldInAllShortHistories):
+// TestTheInvariantsHoldInAllShortHistories checks the following invariants, which assume that
+// comparisons have detected all damage:
 //
-//  1. The finding is open if and only if [Bucket.Describe] lists something for it. So the status
-//     shows every finding that can block a step.
-//  2. The field Copies only names copies that exist, and the field Obsolete only names nodes
-//     outside the chain.
-//  3. If the active is good, all good copies are readable and equal to the active.
-//  4. Every good copy in the chain is right.
-//  5. At least one right copy is in the chain, or is protected.
-//  6. The finding ends if all copies in the chain are read and found equal, unless a protected copy
-//     is outside the chain.
+//  1. [Finding.IsOpen] is true exactly when [Bucket.Describe] lists something for the vbucket.
+//  2. Copies only names copies that exist, and Obsolete only names nodes outside the chain.
+//  3. If [Finding.IsGood] trusts the active, all trusted copies are readable and equal to it.
+//  4. Every trusted copy in the chain has the correct documents.
+//  5. A copy with the correct documents is in the chain, or is kept by [Finding.Protects].
+//  6. Copies is cleared if all copies in the chain are read and found equal, unless Protects keeps
+//     a copy outside the chain.
 //
-// Once a loss has been reported, or an operator has kept a wrong copy, there may be no right copy
-// left, so invariants 4 and 5 no longer apply. Invariant 3 then only holds after the new copies
-// have been compared with all others. The field Recheck makes package scrub compare the copies in
-// the chain, even if the finding has ended.
+// After a reported loss, or an operator's choice of a wrong copy, there may be no correct copy
+// left. Invariants 4 and 5 no longer apply in that case, and invariant 3 only holds once new copies
+// have been compared with all others.
 type Finding struct {
-	// Copies has what is known about each copy that is involved, by node. It may include copies
-	// that have left the chain. While the map has entries, any copy that it doesn't list is not
-	// trusted: see [Finding.IsGood].
+	// Copies describes the vbucket's copies by node, including some that may have left the chain.
 	//
-	// Invariant: Copies is empty unless some of the copies differ or are unreadable. A finding is
-	// called open while Copies isn't empty.
+	// Invariant: Copies is empty unless some copies differ or are unreadable. While it has entries,
+	// [Finding.IsGood] doesn't trust a copy that has no entry.
 	Copies map[string]Copy `json:"copies,omitempty"`
-	// Right says which copies have the correct documents, or is 0 if that is unknown. Equal copies
-	// share a number, their [Copy].Variant, and Right is the number of the correct ones.
+	// Right is the [Copy].Variant of the copies that have the correct documents, or 0 if that is
+	// unknown.
 	//
 	// It is set when an operator chooses a copy, or when the copies only differ in their expiries
 	// and one copy has the latest ones. It goes back to 0 when a comparison finds a new difference.
@@ -53,27 +48,24 @@ type Finding struct {
 	// values. Later comparisons must include the values too, or they could wrongly conclude that
 	// the difference is gone.
 	Values bool `json:"values,omitempty"`
-	// Obsolete lists the nodes that still have an unreadable or suspect copy, although the fault
-	// has been resolved for the copies in the chain. Such a copy must not be reused. A node stays
-	// listed until its copy is deleted.
+	// Obsolete lists the nodes that have left the chain with a copy that is unreadable or may have
+	// wrong documents. Such a copy must not be reused, so its node stays listed until the copy is
+	// deleted.
 	//
 	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`
-	// Due is the Unix time at which the active may start to lose documents by expiring them too
-	// early, that is, earlier than another copy would. When that time comes, a possible loss is
-	// reported. Due is 0 if the active has no such documents, or is trusted.
+	// Due is the Unix time at which a possible data loss must be reported, because the active may
+	// begin to delete documents whose expiry times are wrong. It is 0 if there is no such risk.
 	//
-	// Each [Records.Update] refreshes Due from the active's [Copy].Expires. Having a separate field
-	// lets the next update report the loss even if the active has changed in between, or the copies
-	// no longer differ.
+	// [Records.Update] copies it from the active's [Copy].Expires, so that the time is still known
+	// to the next update if the active has changed or Copies has been cleared.
 	Due int64 `json:"due,omitempty"`
-	// Reported is the latest value of Due for which a loss has been reported, so that no loss is
-	// reported twice. It never decreases.
+	// Reported is the latest expiry time (see Due) for which a possible loss of documents has been
+	// reported. It prevents duplicate reports, and never decreases.
 	Reported int64 `json:"reported,omitempty"`
-	// Recheck means that the vbucket needs another comparison, because a copy has joined its chain
-	// while copies were known to differ or to be unreadable. Only a comparison of all copies in the
-	// chain clears the field, even if the differences are resolved before that. The field was added
-	// in release 1.2.
+	// Recheck means that a copy has joined the chain while others differed or were unreadable, so
+	// it may have been built from a bad one. The flag stays set until all copies in the chain have
+	// been compared. It was added in release 1.2.
 	Recheck bool `json:"recheck,omitempty"`
 }
 
@@ -90,8 +82,8 @@ type Copy struct {
 	// Unreadable means that the node failed to read some of the copy's documents the last time it
 	// tried. [Finding.IsGood] is false for such a copy.
 	Unreadable bool `json:"unreadable,omitempty"`
-	// Expires is the earliest Unix time at which a document may expire in this copy although it
-	// lives longer in another copy. It is 0 if no such document is known.
+	// Expires is the Unix time of this copy's first premature expiry, or 0 if none is known. An
+	// expiry is premature if another copy has a longer lifetime for the same document.
 	Expires int64 `json:"expires,omitempty"`
 }
 
@@ -99,8 +91,8 @@ type Copy struct {
 // unreadable.
 func (f Finding) IsOpen() bool { return len(f.Copies) > 0 }
 
-// NeedsCheck reports whether the vbucket's copies have to be compared again: because the finding is
-// open, or because a new copy has yet to be compared.
+// NeedsCheck reports whether the vbucket's copies have to be compared again, because some differ or
+// are unreadable, or because a new copy has yet to be compared.
 func (f Finding) NeedsCheck() bool { return f.IsOpen() || f.Recheck }
 
 func (f Finding) nodes() []string { return slices.Sorted(maps.Keys(f.Copies)) }
@@ -139,26 +131,18 @@ func (f Finding) EqualsBase(node string) bool {
 
 func (f Finding) hasGoodCopy() bool { return slices.ContainsFunc(f.nodes(), f.IsGood) }
 
-// Names reports whether the finding mentions a node's copy, in Copies or in Obsolete. If such a
-// copy is outside the chain, it must not be reused.
+// Names reports whether a node is listed in Copies or Obsolete. A listed node's copy may differ
+// from the active, so if it has left the chain, it must not be reused as a replica.
 func (f Finding) Names(node string) bool {
 	_, isKnown := f.Copies[node]
 	return isKnown || slices.Contains(f.Obsolete, node)
 }
 
-// Protects reports whether a node's copy must be kept, because it may be better than the active of
-// the given chain. That depends on which copies can be trusted, according to [Finding.IsGood]. The
-// first rule that matches decides:
+// Protects reports whether a node's copy must be kept, because it may have documents that are wrong
+// or unreadable on the chain's active. It is false if [Finding.IsGood] trusts the active.
 //
-//   - If the active is trusted, no copy has to be kept.
-//   - If there is no active, no copy has to be kept on these grounds. The vbucket is lost, and
-//     other checks preserve its old copies.
-//   - If the active is unreadable and no copy in the chain is trusted, all copies in the chain are
-//     kept. Even a trusted copy outside the chain is no substitute, because it lacks the newer
-//     documents.
-//   - If some copies are trusted, those are kept.
-//   - Otherwise any copy may be the correct one, so all copies in the chain or in the finding are
-//     kept.
+// It is also false if the chain has no active. Such a vbucket is lost, and the caller is
+// responsible for preserving its old copies.
 func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	_, isKnown := f.Copies[node]
 	switch {
@@ -172,20 +156,18 @@ func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	return isKnown || chain.Contains(node)
 }
 
-// Outside returns the nodes that have left the chain, but whose copies must be kept because they
-// may be better than the active: see [Finding.Protects].
+// Outside returns the nodes that aren't in the chain, but whose copies must be kept because they
+// may have documents that are wrong or unreadable on the active: see [Finding.Protects].
 func (f Finding) Outside(chain vbmap.Chain) []string {
 	return lists.Keep(lists.Exclude(f.nodes(), chain...), func(node string) bool { return f.Protects(node, chain) })
 }
 
-// Shielded saves one replica from an active that may expire documents too early. It is called with
-// the new chain after the janitor has been forced to promote a copy that may be faulty, and returns
-// the chain to use instead.
+// Shielded returns the chain with one replica removed if the active may expire documents too early.
+// An active's expirations are replicated, so only a copy outside the chain keeps those documents.
+// The janitor uses it after promoting a copy that may be faulty.
 //
-// When an active expires a document, it deletes the document from its replicas too. So if the new
-// active may have wrong expiries, Shielded takes one replica out of the chain, where the deletions
-// can't reach it. It picks one that differs from the active and may be better: see
-// [Finding.Protects]. If such a copy is already outside the chain, the chain is returned unchanged.
+// The removed replica differs from the active, and satisfies [Finding.Protects]. No replica is
+// removed if [Finding.Outside] already lists a copy.
 func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
 	mayExpireEarly := f.Kind == cluster.DiffersExpiry || f.Copies[chain.Active()].Expires != 0
 	if !mayExpireEarly || len(f.Outside(chain)) > 0 {
@@ -207,14 +189,12 @@ func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 	return !f.IsUnreadable(chain.Active()) && !f.Protects(node, chain)
 }
 
-// Allows reports whether a vbucket's chain may be changed by an operation that could wait, such as
-// a rebalance. Any change is allowed unless copies differ or are unreadable. In that case, three
-// conditions must hold:
+// Allows reports whether an operation that can be postponed, such as a rebalance, may change a
+// vbucket's chain. If copies differ or are unreadable, three conditions must hold:
 //
-//   - If the active changes, the new one is already in the old chain, and is trusted: see
-//     [Finding.IsGood].
-//   - No copy that may be better than the active leaves the chain, unless the new active is
-//     trusted: see [Finding.Protects].
+//   - A new active comes from the old chain, and satisfies [Finding.IsGood].
+//   - The copies that [Finding.Protects] selects stay in the chain, unless the resulting active
+//     satisfies IsGood.
 //   - [Finding.MayBuild] allows a new copy on each node that joins the chain.
 func (f Finding) Allows(old, new vbmap.Chain) bool {
 	if !f.IsOpen() || old.Active() == vbmap.Undefined {
@@ -228,12 +208,11 @@ func (f Finding) Allows(old, new vbmap.Chain) bool {
 	return !slices.ContainsFunc(lists.Exclude(old, new...), mustStay) && !slices.ContainsFunc(lists.Exclude(new, old...), cannotJoin)
 }
 
-// closest returns a compromise for a vbucket that may not get its wanted chain: the nearest chain
-// that [Finding.Allows] accepts.
+// closest returns a compromise for a wanted chain that [Finding.Allows] has rejected.
 //
-// The old active stays, and so do the replicas that may be better than it: see [Finding.Protects].
-// The remaining slots are filled from the wanted chain if possible, then from the old chain, and
-// then from the spare nodes.
+// The old active stays, and so do the replicas that [Finding.Protects] says must be kept. The
+// remaining slots are filled from the wanted chain if possible, then from the old chain, and then
+// from the spare nodes.
 func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 	fixed := lists.Union(old[:1], lists.Keep(old.Members(), func(node string) bool { return f.Protects(node, old) }))
 	possible := lists.Keep(lists.Union(wanted.Members(), old.Members(), spare), func(node string) bool {
@@ -247,9 +226,11 @@ func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 type Bucket map[uint16]Finding
 
 // Restrict removes from a rebalance's target map the moves that are unsafe because a vbucket's
-// copies differ or are unreadable. It returns the adjusted target map, and the vbuckets whose
-// target chains it has changed. Those vbuckets still get their missing replicas where that is safe,
-// if necessary on one of the spare nodes.
+// copies differ or are unreadable. It returns the adjusted map, and the vbuckets whose planned
+// moves it has skipped.
+//
+// Those vbuckets still get their missing replicas where that is safe. The last argument lists
+// further nodes that may take a replica if the planned ones can't.
 func (b Bucket) Restrict(current, target vbmap.Map, spare []string) (allowed vbmap.Map, skipped []uint16) {
 	allowed = slices.Clone(target)
 	for _, vb := range b.Open() {
@@ -276,13 +257,10 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	})
 }
 
-// WithoutIntactCopy returns the vbuckets for which the given node may have the last intact copy,
-// left over from when it was in their chains. These are the vbuckets for which all of the following
-// hold:
+// WithoutIntactCopy returns the vbuckets that have an unreadable active and no copy that satisfies
+// [Finding.IsGood]. An old copy on the given node could be the last intact one of such a vbucket.
 //
-//   - The active is unreadable.
-//   - No trusted copy is known: see [Finding.IsGood].
-//   - Nobody has checked yet whether the node has a copy, so the finding doesn't mention the node.
+// A vbucket is omitted if the node's copy is already on record: see [Finding.Names].
 func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)

@@ -33,8 +33,9 @@ type Evidence struct {
 	Keep   string
 	Values bool
 
-	// expires has, by node, the earliest Unix time at which a document expires in that node's copy
-	// although it lives longer in another copy. [Evidence.ExpiresEarly] fills it.
+	// expires has, by node, the Unix time of the copy's first premature expiry. An expiry is
+	// premature if another copy has a longer lifetime for the same document.
+	// [Evidence.ExpiresEarly] fills the map.
 	expires map[string]int64
 }
 
@@ -59,9 +60,9 @@ func (f Finding) unusedVariant() int {
 	return highest + 1
 }
 
-// presumedVariant returns the [Copy].Variant, the number that equal copies share, for a copy that
-// hasn't been compared yet. If all known copies are equal, the new one is assumed to equal them
-// too. Otherwise there is no telling which of them it equals, so it gets an unused number.
+// presumedVariant guesses the [Copy].Variant of a copy that hasn't been compared yet. If all known
+// copies are equal, nothing suggests that this one differs, so it gets their number. Otherwise it
+// could match any of them, so it gets an unused number.
 func (f Finding) presumedVariant() int {
 	if f.IsOpen() && !f.hasVariants() {
 		return f.Copies[f.nodes()[0]].Variant
@@ -69,8 +70,9 @@ func (f Finding) presumedVariant() int {
 	return f.unusedVariant()
 }
 
-// With returns the finding updated with the result of reading and comparing the copies in a chain.
-// That result may reveal a fault, add to what is known about one, or show that it is gone.
+// With returns a [Finding] that also reflects the [Evidence] from reading and comparing the copies
+// in a chain. The evidence may reveal that copies differ or are unreadable, or show that they no
+// longer do.
 func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	hasRival := len(f.Outside(chain)) > 0
 	f = f.clone()
@@ -93,10 +95,9 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// If the active now equals a replica that is known to be correct, the active is normally
-	// correct too. But the two can also become equal because a faulty active has spoiled the
-	// replica. So don't draw that conclusion if a possibly better copy exists outside the chain: it
-	// may be the only correct one left.
+	// If the active now equals a replica that was correct earlier, either the active has been
+	// repaired, or it has since spoiled the replica. Assume a repair, unless a possibly correct
+	// copy survives outside the chain: trusting the active would allow that copy to be deleted.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
@@ -124,12 +125,11 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	return f.in(chain)
 }
 
-// WithOldCopies updates the finding when nodes outside the chain turn out to have old copies of the
-// vbucket. These nodes couldn't be asked when the fault was found.
+// WithOldCopies returns a [Finding] that also lists the old copies that have turned up on nodes
+// outside the chain. Listing them lets [Finding.Protects] keep them from being deleted.
 //
-// The old copies only matter if the active is unreadable and the chain has no trusted copy. They
-// may then be the last source of the documents that the active can't read. So they are added to the
-// finding, which protects them from deletion. In all other cases the finding is returned unchanged.
+// It only does so if the active is unreadable and no copy in the chain satisfies [Finding.IsGood].
+// The old copies may then be the last source of the unreadable documents.
 func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	if !f.IsUnreadable(chain.Active()) || f.Keep(chain) != "" {
 		return f
@@ -143,12 +143,11 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	return f
 }
 
-// WithNewCopies updates the finding after new replicas have been built from the chain's active. The
-// callback reports whether a node's copy has received any data yet.
+// WithNewCopies returns a [Finding] that also lists the replicas that have been built from the
+// chain's active. The callback reports whether a node's copy has received any data yet.
 //
-// If the active is readable but may have wrong documents, the new replicas have inherited them. So
-// they are recorded as equal to the active, until a comparison shows otherwise. Without that
-// record, they would be trusted as soon as the suspect active left the chain.
+// It only does so if the active is readable but may have wrong documents. The new replicas have
+// inherited those documents, and must remain suspect even after that active has left the chain.
 func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool) Finding {
 	source, isKnown := f.Copies[chain.Active()]
 	if !isKnown || source.Unreadable || f.IsGood(chain.Active()) {
@@ -173,9 +172,9 @@ func (f Finding) Without(chain vbmap.Chain, isGone func(node string) bool) (_ Fi
 	return f.in(chain), isLoss
 }
 
-// Chosen returns the finding after an operator has declared a node's copy to be the right one. The
-// operator has accepted the loss of any unreadable documents, so that copy no longer counts as
-// unreadable.
+// Chosen returns a [Finding] that records an operator's decision that a node's copy is the correct
+// one. The operator has accepted the loss of any unreadable documents, so that copy no longer
+// counts as unreadable.
 func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	if !f.IsOpen() {
 		return f
@@ -191,30 +190,24 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	return f.in(chain)
 }
 
-// The method named "in" returns the finding brought up to date with the vbucket's current chain.
-// What happens depends on the copies that can't be trusted, according to [Finding.IsGood]:
-//
-//   - If there are none, the fault is resolved.
-//   - If they have all left the chain, and the active is trusted, the fault is resolved too. They
-//     are then listed in Obsolete, so that they aren't reused.
-//   - If there are any, and the chain has gained a copy that the finding doesn't list, Recheck is
-//     set so that the new copy gets compared.
+// The method named "in" returns f updated for the vbucket's current chain. It clears Copies once no
+// suspect copy is left, or once the active satisfies [Finding.IsGood] and all suspect copies have
+// left the chain. Those copies move to Obsolete, so that they aren't reused.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
 		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
 	}
-	// Obsolete must not list a node that is in the chain. Such a node can only have rejoined
-	// because it had the vbucket's last copy, or because an older manager, which ignores findings,
-	// has put it back.
+	// f.Obsolete keeps bad copies from rejoining the chain, so it is pointless for a node that has
+	// already rejoined. That can happen if the node had the vbucket's last copy, or if a manager of
+	// an older release has put it back.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })
 	return f
 }
 
-// withReported returns the finding with a difference between two copies added. It takes the
-// difference in the format that the status uses (see [Bucket.Describe]), because release 0.9 stored
-// differences in that format.
+// withReported converts a difference that release 0.9 has stored, and returns a [Finding] that
+// includes it. That release stored each pair of differing copies as a [cluster.DifferingCopies].
 func (f Finding) withReported(d cluster.DifferingCopies) Finding {
 	f = f.clone()
 	f.Base, f.Kind = d.Nodes[0], d.Kind

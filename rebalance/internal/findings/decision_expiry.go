@@ -7,11 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file tracks when documents will expire too early. An active whose documents expire too early
-// deletes them from its replicas too. Afterwards the copies are equal, just as they would be if
-// clients had repaired the documents by rewriting them. A comparison can't tell these two cases
-// apart, so a loss is reported if the time of the first early expiry passes while the active is
-// still in doubt.
+// This file reports the loss of documents that have a wrong, earlier expiry time on the active than
+// in another copy. When the active expires them, it deletes them from its replicas too, so a later
+// comparison finds nothing wrong. The loss is therefore reported when the first such expiry is due.
 
 // earliest returns the earliest of the Unix times that aren't 0, or else 0.
 func earliest(times ...int64) (first int64) {
@@ -32,12 +30,11 @@ func (e *Evidence) ExpiresEarly(node string, at int64) {
 	e.expires[node] = earliest(e.expires[node], at)
 }
 
-// expiry computes the new [Copy].Expires for a node whose copy has just been compared. That is the
-// first time at which the copy will expire a document earlier than another copy does.
+// expiry returns the new [Copy].Expires for a node whose copy has just been compared.
 //
-// Normally the new comparison replaces the old value. But if it has skipped one of the known
-// copies, that may be the very copy with the later expiries. The comparison then can't show that
-// the problem is gone, so the earlier of the old and new times is used.
+// The new result normally replaces the old value. But a comparison that skipped a copy may have
+// missed a difference in expiry times, so in that case expiry returns the earlier of the two
+// values.
 func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	expires := e.expires[node]
 	if len(e.Differing) > 1 { // a replica may share the expiry in which the active differs from another
@@ -53,13 +50,11 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	return expires
 }
 
-// The method named "at" checks whether documents may have been lost by expiring too early. It
-// returns the finding with Due and Reported brought up to date, and true if a possible loss has to
-// be reported now.
+// The method named "at" returns f with Due and Reported updated for the given time. It also returns
+// true, once for each value of Due, if that time has been reached: the active may then have deleted
+// documents whose expiry times are wrong.
 //
-// A loss is reported once, when the time comes at which an untrusted active expires a document that
-// lives longer in another copy. Both the current active and the active at the time of the previous
-// call are checked.
+// The old value of Due is checked too, because the active may have changed since the previous call.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
 	before := f.Due
 	f.Due = 0

@@ -21,10 +21,9 @@ func (f Finding) Keep(chain vbmap.Chain) string {
 	return cmp.Or(lists.Keep(chain.Members(), f.IsGood)...)
 }
 
-// substitute suggests another copy in the chain to keep instead of the given node's, and returns
-// its node. It prefers a trusted copy: see [Finding.Keep]. Failing that, it picks a readable copy
-// that is assumed to have the same documents as the given node's. It returns "" if there is
-// neither.
+// substitute suggests another node for an operator who wants to keep a copy that is unreadable. It
+// prefers the result of [Finding.Keep], and otherwise picks a readable copy in the chain with the
+// same [Copy].Variant as the given node's. It returns "" if there is neither.
 func (f Finding) substitute(node string, chain vbmap.Chain) string {
 	isAlike := func(other string) bool {
 		return f.Copies[other].Variant == f.Copies[node].Variant && !f.IsUnreadable(other)
@@ -79,9 +78,9 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		keep := b[vb].Keep(doc.Map[vb])
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
-	// Where no copy is known to be correct, the operator has to choose one. We suggest a single
-	// keep-copy command for all such vbuckets, which only works if the chosen node has a copy of
-	// each. So if their chains have different nodes, point to the detailed advice instead.
+	// Where no copy is known to be correct, the operator has to choose a node for keep-copy. One
+	// command only covers all such vbuckets if they are on the same nodes. Otherwise refer to the
+	// status command, which has separate advice for each group of vbuckets.
 	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
 	undecided := byKeep[""]
 	for _, vb := range undecided {
@@ -125,13 +124,13 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	return strings.Join(costs, ", and ")
 }
 
-// Avoidable guards against a needless loss when an operator chooses to keep one node's copies of
-// some vbuckets. It refuses a vbucket if that node's copy is unreadable although the chain has a
-// better one. It returns the refused vbuckets, and an error that names the better copy for the
-// first of them.
+// Avoidable checks an operator's request to keep one node's copies of some vbuckets and discard the
+// others. It returns the vbuckets in which that would lose documents needlessly, because the node's
+// copy is unreadable and a readable copy could be kept instead. The error names that alternative
+// for the first such vbucket.
 //
-// Replicas that the report shows as unreachable or behind don't count as better, because the
-// operator isn't allowed to choose them.
+// Replicas that the report shows as unreachable or behind are no alternative, because the operator
+// isn't allowed to choose them.
 func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
 	outOfSync := map[uint16][]string{}
 	for _, d := range report.Differences {

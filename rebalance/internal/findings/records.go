@@ -19,10 +19,9 @@ import (
 )
 
 const (
-	// keyPrefix and ScrubPrefix are prefixes of keys in the store, and are followed by a bucket's
-	// name. The key with keyPrefix has the bucket's findings. The key with ScrubPrefix belongs to
-	// the background comparison. Release 0.9 stored the differences there, so that key is read if
-	// the bucket has no record of findings.
+	// keyPrefix and ScrubPrefix are followed by a bucket's name to form keys in the store. The
+	// first key has the [Finding] of each vbucket. The second belongs to the background comparison,
+	// but release 0.9 recorded differing copies there, so it is read if the first is missing.
 	keyPrefix   = "findings/"
 	ScrubPrefix = "scrub/"
 	// maxFindings is how many vbuckets of one bucket may have a finding. It keeps the bucket's
@@ -88,8 +87,9 @@ func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
 	return r.findingsIn(ctx, doc, r.entry(doc.Name))
 }
 
-// findingsIn is [Records.Of] for an entry that the caller has looked up. A second lookup could
-// return another entry, if the bucket is deleted in between.
+// findingsIn returns the [Finding] values in a bucket's cache entry, and loads them from the store
+// if necessary. The caller passes the entry, because a second lookup could return a different one
+// if the bucket has been deleted meanwhile.
 func (r *Records) findingsIn(ctx context.Context, doc store.BucketDoc, e *entry) (Bucket, error) {
 	if e.latest.Load() == nil {
 		stored, err := r.load(ctx, doc)
@@ -177,8 +177,9 @@ func ignoreNotFound(err error) error {
 // this manager, but the next manager wouldn't know of them.
 var ErrNotStored = errors.New("the findings could not be stored")
 
-// Update edits a bucket's findings, and stores them if they have changed. It also reports a
-// possible loss if an active has by now begun to expire documents earlier than another copy would.
+// Update edits the [Finding] values of a bucket, and stores them if they have changed. Each call
+// also checks the clock, and reports a possible loss of documents if the time in a [Finding].Due
+// has been reached.
 //
 // If the write to the store fails, the error wraps [ErrNotStored]. The edit still takes effect in
 // memory, and the next call of Update tries to store it again.
@@ -216,8 +217,8 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	return nil
 }
 
-// reportExpiries reports a possible loss for each vbucket whose active may by now have expired
-// documents that live longer in another copy. It records in b that it has done so. If the report
+// reportExpiries reports a possible loss for each vbucket whose active may by now have deleted
+// documents because of wrong expiry times. It records in b that it has done so. If the report
 // fails, b stays as it is, so that the next update tries again.
 func (r *Records) reportExpiries(ctx context.Context, doc store.BucketDoc, b Bucket) {
 	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "documents may have expired earlier on the active than in another copy"}

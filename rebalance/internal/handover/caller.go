@@ -11,11 +11,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// A request for permission should end when its caller dies, because nobody is then left to stop the
-// engine. But a caller that is killed can't withdraw its request. So each caller holds a shared
-// lock on the engine's folder, and the agent ends a request once nobody holds that lock. Unlike a
-// heartbeat, the lock needs neither the disk nor a clock, and a slow caller is never mistaken for a
-// dead one. A mailbox in memory needs no lock, because it is in the same process as its callers.
+// This file lets the agent notice when a process dies while asking for [Permission] to stop the
+// engine. Its request should end, because nobody is left to stop the engine, but a killed process
+// can't withdraw it.
+//
+// So the process holds a shared lock on the engine's folder, and the agent ends the request once
+// nobody holds that lock. Unlike a heartbeat, the lock never makes a slow process look dead.
 
 // request is the content of [RequestFile].
 type request struct {
@@ -27,8 +28,8 @@ type request struct {
 
 var errLocked = errors.New("the folder is locked")
 
-// lockAttempts is how often a caller tries to take the lock. An attempt can fail because the agent
-// briefly takes the lock itself, to test whether any caller holds it.
+// lockAttempts is how often [Folder.lock] tries to lock the folder. An attempt can fail because the
+// agent briefly takes the lock itself, in [Folder.hasNoCaller].
 const lockAttempts = 10
 
 // lock takes a shared lock on the folder, which shows the agent that the calling process is still
@@ -53,7 +54,8 @@ func (f Folder) lock(ctx context.Context) (unlock func()) {
 	return nil
 }
 
-// hasNoCaller reports whether it is proved that no caller holds the lock on the folder.
+// hasNoCaller reports whether the folder is certainly unlocked, which means that no process in
+// [Call.Ask] is holding the lock from [Folder.lock].
 func (f Folder) hasNoCaller() bool {
 	dir, err := os.Open(string(f))
 	if err != nil {
@@ -67,16 +69,17 @@ func (*memory) lock(context.Context) func() { return nil }
 
 func (*memory) hasNoCaller() bool { return false }
 
-// abandoned remembers the latest request whose caller has died, and when the agent first noticed
-// that.
+// abandoned remembers when the agent noticed that the process behind a [request] had died. That
+// time serves as the request's deadline, so it must stay the same from one report to the next.
 type abandoned struct {
 	mu    sync.Mutex
 	id    string
 	since time.Time
 }
 
-// deadline returns the effective deadline of a request. That is the request's own deadline, or the
-// time when its caller was found dead if that is earlier.
+// deadline returns when a [request] ends or has ended. That is normally its own deadline. But if
+// the requesting process has died, for example by being killed, the request ended when the agent
+// first noticed that.
 func (a *abandoned) deadline(box Mailbox, asked request) time.Time {
 	now := time.Now()
 	isGone := asked.IsLocked && now.Before(asked.Deadline) && box.hasNoCaller()

@@ -1,15 +1,13 @@
 package handover
 
-// A call for permission must not start a handover if the answer can't reach the caller: the node
-// would be failed over, and no reboot would follow. On a full disk, that can happen if the caller
-// is root. File systems such as ext4 reserve blocks for root, so the caller can write its request,
-// but the agent can't write the answer. There are two precautions:
+// A process asks for [Permission] to stop the engine by writing a file, and the agent answers in
+// another file. On a full disk, a process that runs as root may still be able to write while the
+// agent can't. The node would then be failed over for a stop that never happens. There are two
+// precautions:
 //
-//   - The caller doesn't ask for permission while the disk is full for users other than root. The
-//     engine could not stop cleanly anyway.
-//   - If the disk fills up later, or the agent has reached a quota, the agent overwrites its
-//     previous answer in place, which needs no new block. It writes an empty answer in advance for
-//     that purpose.
+//   - The process doesn't ask while the disk is full for users other than root.
+//   - If the disk fills up later, or the agent has reached a quota, the agent overwrites the
+//     existing answer file in place, which needs no new block.
 
 import (
 	"bytes"
@@ -41,10 +39,9 @@ func (f Folder) isFull() bool {
 
 func (*memory) isFull() bool { return false }
 
-// overwrite replaces the content of an existing file in place. It first fills the file with spaces.
-// Otherwise a reader could see the start of the new answer followed by the rest of an earlier,
-// final answer, and would take that mixture for the final answer to the new request. JSON allows
-// the spaces that remain after the new content.
+// overwrite replaces the content of an existing JSON file in place. It first fills the file with
+// spaces, which JSON ignores. Otherwise a concurrent reader could see the start of the new content
+// followed by the rest of the old, and take that mixture for a valid message.
 func (f Folder) overwrite(name string, content []byte) error {
 	file, err := os.OpenFile(filepath.Join(string(f), name), os.O_WRONLY, 0)
 	if err != nil {
@@ -59,8 +56,8 @@ func (f Folder) overwrite(name string, content []byte) error {
 
 func (m *memory) overwrite(name string, content []byte) error { return m.write(name, content) }
 
-// reserveAnswer writes an empty answer if there is no answer file yet, so that there is a file to
-// overwrite if the disk fills up.
+// reserveAnswer creates [AnswerFile] in advance, so that it already has a disk block. If the disk
+// fills up, the leader's answer can still be delivered by overwriting that block.
 func (r *Relay) reserveAnswer() {
 	if len(r.read(AnswerFile)) > 0 || !r.delivering.TryLock() {
 		return

@@ -22,8 +22,8 @@ import (
 const (
 	// DefaultTimeout applies if the caller's context has no deadline.
 	DefaultTimeout = time.Minute
-	// Expiry is how long a node still counts as stopping after its caller has stopped waiting for
-	// the answer. If the engine is still running after that time, the stop is assumed to have been
+	// Expiry is how long a [Stop] stays valid after its deadline, which gives the engine time to
+	// shut down. If the engine is still running after that, the shutdown is assumed to have been
 	// called off.
 	Expiry = time.Minute
 
@@ -37,17 +37,18 @@ const (
 // Answer is the leader's answer to the request with the same ID.
 type Answer struct {
 	ID string `json:"id"`
-	// Final means that the leader has finished with the request, and the engine may stop. The
-	// exception is a request of the kind [Permission] whose answer has a Problem: that is a
-	// refusal. Answers that aren't final only show that a leader is working on the request.
+	// Final means that the leader has finished with the request. Other answers only show that a
+	// leader is working on it. A final answer lets the engine stop, unless it has a Problem and the
+	// request was for [Permission].
 	Final bool `json:"final,omitempty"`
 	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
 	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
-	// Kind repeats the kind of the request. It is empty if the leader or the agent is older than
-	// 1.1. Such a release knows no kinds, and assumes that the engine stops whatever the answer is.
+	// Kind repeats the [Kind] of the request, to confirm that the leader has understood it. It is
+	// empty if the leader or the agent is older than 1.1, in which case the request is treated as
+	// [Certain].
 	Kind Kind `json:"kind,omitempty"`
 }
 
@@ -68,9 +69,9 @@ type Call struct {
 	Kind      Kind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
-	// OnUnchecked is called once if the call's kind is [Permission], but the leader or the agent is
-	// too old to know that kind. The leader then assumes that the engine stops whatever the answer
-	// is. So the node hands over, but nobody checks whether the cluster can spare the machine.
+	// OnUnchecked is called once if the call asks for [Permission], but the leader or the agent is
+	// too old to support that. The leader still moves the node's actives away, but doesn't check
+	// whether it is safe to stop the engine.
 	OnUnchecked func()
 	// AgentDone is a channel that is closed when the agent stops. The call then fails, because no
 	// answer can arrive.
@@ -78,11 +79,11 @@ type Call struct {
 }
 
 // Ask asks the leader to move the node's actives away, and waits for the final answer. An error
-// says why the handover is incomplete, or why the engine shouldn't stop now.
+// says why the handover is incomplete, or why the engine shouldn't stop now. Calls that overlap
+// share one handover.
 //
-// Calls of Ask that overlap share one handover. A call of the kind [Permission], which only stops
-// the engine if the leader agrees, is special in two ways. It fails if a call of another kind is
-// under way. And its request ends if the calling process dies.
+// A call for [Permission] fails if a call of another [Kind] is under way. If its process dies, the
+// agent withdraws the request.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
@@ -109,13 +110,13 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if get[Stop](box, RequestFile).ID != w.own.ID { // the request was cleared, or another call has replaced it
 		return err
 	}
-	// End the request by moving its deadline to the present.
+	// Tell the agent and the leader that we have stopped waiting, by moving the request's deadline
+	// to the present.
 	w.own.Deadline = time.Now()
 	unended := put(box, RequestFile, w.own)
 	if err == nil {
-		// The handover has succeeded, so don't fail just because the request couldn't be marked as
-		// ended. The leader's final answer ends the request too, and the node has already left its
-		// buckets.
+		// The handover has succeeded, so ignore a failure to write the new deadline. Once the final
+		// answer has arrived, [pending] treats our request as ended anyway.
 		return nil
 	}
 	return errors.Join(err, unended)
@@ -124,11 +125,11 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission. " +
 	"Ask again once the engine is back")
 
-// yieldsTo reports whether the call c has to fail because another call has made the given request.
-// That is so if c's kind is [Permission], and the request is of another kind.
+// yieldsTo reports whether c has to fail because the [Mailbox], which only holds one request, is
+// needed for the given [Stop]. A request for [Permission] yields to one of any other [Kind].
 //
-// The other caller may stop the engine whatever the leader answers, so c must not delay that
-// caller's handover. Nor must c mistake the leader's answer to that caller for its own permission.
+// The other stop may go ahead even if the leader objects, so c must not delay its handover. Nor
+// must c mistake the answer to that stop for its own permission.
 func (c Call) yieldsTo(other Stop) bool {
 	return c.Kind == Permission && other.ID != "" && other.Kind != c.Kind
 }
@@ -138,13 +139,13 @@ type waiter struct {
 	Call
 	box Mailbox
 	own request
-	// last is the latest answer. The field heard is when that answer arrived, or when the request
-	// was posted if no answer has arrived since.
+	// last is the leader's latest answer. The field heard is when we last received an answer or
+	// sent a request, and is the starting point for [maxSilence].
 	last  delivery
 	heard time.Time
-	// queued is the latest reason that a leader has given for making the call wait. Once it is set,
-	// the call no longer fails after [maxSilence]. The call may be waiting for the machine of the
-	// only manager to reboot, and no answers arrive during that time.
+	// queued is the latest reason that a leader has given for a delay. Once it is set, [maxSilence]
+	// no longer applies: we may be queued behind the reboot of the only manager's machine, during
+	// which no answers arrive.
 	queued string
 }
 
@@ -172,9 +173,9 @@ func (w *waiter) await(ctx context.Context) error {
 		case w.last.Final && w.last.ID == w.own.ID:
 			return errors.New(printable.Line(w.last.Problem))
 		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)):
-			// A later call has replaced our request in the mailbox, and that call has failed. It
-			// may only have failed because it had less time than we have, so we post our request
-			// again.
+			// The mailbox only holds one request. A later call has overwritten ours, so we have
+			// been waiting for its answer instead, and it has failed. It may just have had less
+			// time than we have, so post our request again.
 			w.last = delivery{}
 			if err := w.post(ctx); err != nil {
 				return err
@@ -203,7 +204,8 @@ func (w *waiter) await(ctx context.Context) error {
 const askAgain = "Ask again when the status shows nothing wrong, and allow enough time"
 
 // wayOut returns the given advice as a sentence to append to an error. It returns "" unless the
-// call asks for permission, because other callers may stop the engine in spite of the error.
+// call asks for [Permission] to stop the engine, since no other [Kind] of stop is necessarily
+// blocked by the error.
 func (c Call) wayOut(text string) string {
 	if c.Kind != Permission {
 		return ""
@@ -211,11 +213,11 @@ func (c Call) wayOut(text string) string {
 	return ". " + text
 }
 
-// read checks the mailbox for a new answer, and records it.
+// read checks the [Mailbox] for a new answer, and records it.
 //
-// It takes the ID of the request that is in the mailbox now. That is usually this call's own
-// request, but a concurrent call may have overwritten it. Concurrent calls share one handover, so
-// an answer to either request is accepted.
+// The argument is the ID of the latest request, which may come from a concurrent call of
+// [Call.Ask]. Concurrent calls share one handover, so an answer to either that request or w's own
+// is accepted.
 func (w *waiter) read(id string) {
 	next := get[delivery](w.box, AnswerFile)
 	isNew := (next.ID == id || next.ID == w.own.ID) && (next.Final || !next.At.Equal(w.last.At))

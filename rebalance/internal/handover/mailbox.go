@@ -50,9 +50,9 @@ func put(box Mailbox, name string, message any) error {
 	return err
 }
 
-// Folder is a mailbox that consists of files in an engine's folder. Files are used because the
-// engine's service, which makes the request, can reach neither the agent's socket nor the agent's
-// keys.
+// Folder is a [Mailbox] that consists of files in an engine's folder. Files are used because
+// [Call.Ask] may run in the system service that starts and stops the engine, which has no access to
+// the agent's socket or keys.
 type Folder string
 
 // maxMessage is how many bytes of a file are read. A longer one is damaged.
@@ -84,7 +84,8 @@ func (f Folder) Clear() error {
 	return nil
 }
 
-// memory is the mailbox of an agent that doesn't know its engine's folder.
+// memory is a [Mailbox] for calls within the agent's own process. It is used if the agent doesn't
+// know where the files of a [Folder] would go.
 type memory struct{ messages sync.Map }
 
 func (m *memory) read(name string) []byte {

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Relay is the agent's end of a mailbox. Its methods may be called from any goroutine.
+// Relay lets the agent pass requests to stop the engine from a [Mailbox] to the leader, and pass
+// the leader's answers back. Its methods may be called from any goroutine.
 type Relay struct {
 	Mailbox
 	// connected is when the agent last connected to its engine, in Unix nanoseconds.
@@ -19,8 +20,8 @@ type Relay struct {
 	abandoned  abandoned
 }
 
-// NewRelay returns the relay for an engine's folder. If the argument folder is "", the mailbox is
-// kept in memory.
+// NewRelay returns a [Relay] whose [Mailbox] is in the given folder of the engine, or in memory if
+// the path is empty.
 func NewRelay(folder string) *Relay {
 	if folder == "" {
 		return &Relay{Mailbox: new(memory)}
@@ -28,24 +29,25 @@ func NewRelay(folder string) *Relay {
 	return &Relay{Mailbox: Folder(folder)}
 }
 
-// EngineConnected must be called whenever the agent has opened a new connection to its engine. That
-// means that the engine has restarted, so an earlier stop is over. From now on, [Relay.Mark] no
-// longer reports requests whose calls ended before this moment. It may be called on a nil Relay.
+// EngineConnected must be called whenever the agent has opened a new connection for its engine's
+// health checks. That is taken as a sign that the engine has restarted, so [Relay.Mark] no longer
+// returns a [Stop] whose deadline has already passed. r may be nil.
 func (r *Relay) EngineConnected() {
 	if r != nil {
 		r.connected.Store(time.Now().UnixNano())
 	}
 }
 
-// maxReaders limits the concurrent calls of [Relay.Mark]. If the disk hangs, each call blocks a
-// thread.
+// maxReaders limits the concurrent calls of [Relay.Mark]. Each call reads files, and so blocks a
+// thread if the disk hangs.
 const maxReaders = 16
 
 // Mark returns the current request to stop the engine, for the agent to report to the leader. It
 // returns the zero value if there is none, or if r is nil.
 //
-// The engine only begins to stop after [Call.Ask] has returned. So Mark goes on returning the
-// request after that, until the engine has restarted or [Expiry] has passed.
+// The leader needs to know that the node is stopping even after [Call.Ask] has returned, because
+// that is when the shutdown begins. So a request remains current until the engine has restarted, or
+// until [Expiry] after its deadline.
 func (r *Relay) Mark() (none Stop) {
 	if r == nil {
 		return none
@@ -63,11 +65,11 @@ func (r *Relay) Mark() (none Stop) {
 	return asked.Stop
 }
 
-// pending returns the latest request in the mailbox, if any.
+// pending returns the latest request in the [Mailbox], if any.
 //
-// A request counts as ended once its deadline has passed, and [Call.Ask] normally moves the
-// deadline to the present when it returns. But its process may be killed before it can do that. So
-// if the request has had its final answer, pending returns the time of that answer as the deadline.
+// If the request has had its final answer, pending moves its Deadline to the time of that answer,
+// to show that nobody is waiting any more. [Call.Ask] normally does so itself, but may have been
+// killed first.
 func pending(box Mailbox) request {
 	asked := get[request](box, RequestFile)
 	if asked.ID == "" {
@@ -92,9 +94,9 @@ func (r *Relay) Deliver(a Answer) error {
 	return put(r, AnswerFile, delivery{Answer: a, At: time.Now()})
 }
 
-// SetRemoved records whether the node has been removed from its cluster. While it is removed, all
-// calls succeed at once, because the node has nothing to hand over and no leader would answer. r
-// may be nil.
+// SetRemoved records whether the node has been removed from its cluster. While it is removed,
+// [Call.Ask] succeeds at once, because the node has no vbuckets to move and no leader would answer.
+// r may be nil.
 func (r *Relay) SetRemoved(isRemoved bool) error {
 	if r == nil || get[delivery](r, AnswerFile).Removed == isRemoved {
 		return nil

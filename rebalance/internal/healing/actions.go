@@ -18,12 +18,12 @@ import (
 // The functions in this file carry out an automatic failover. They run in a goroutine of their own,
 // so that the process can keep handling messages.
 
-// attempt is one try at an automatic failover of some nodes. The failover is always checked, but it
-// is only carried out if the mode of automatic failover is [cluster.AutoFailoverOn].
+// attempt is one try at an automatic failover of some nodes. Unless the mode of automatic failover
+// is [cluster.AutoFailoverOn], the attempt is only a dry run.
 type attempt struct {
 	nodes []string
-	// basis is the snapshot that led to the attempt. The field seen describes how each node went
-	// down, for the incident.
+	// basis is the cluster's state when the failover was decided on. The field seen describes how
+	// each node went down, for the [cluster.Incident] that records the failover.
 	basis facts
 	seen  []cluster.IncidentStep
 	// dryRunFirst means that the attempt begins with a dry run. Starting a failover stops any
@@ -63,10 +63,11 @@ func (s *Service) try(ctx context.Context, a *attempt) (plan, error) {
 // checkTimeout bounds a check of the copies. Each of its queries has a shorter timeout.
 const checkTimeout = time.Minute
 
-// check queries the copies to find out which buckets of a plan can't be failed over safely and
-// completely. It returns the reason for each such bucket, and fails nothing over. The last argument
-// is true for a dry run. If it is false, the state of the copies is also recorded for the failover
-// that follows: see [failover.Failovers.CheckEach].
+// check queries the copies of the buckets in a [plan], and returns an error for each bucket whose
+// failover would be unsafe or incomplete.
+//
+// The last argument is true if no failover will follow directly. Otherwise check also records the
+// state of the copies for that failover: see [failover.Failovers.CheckEach].
 func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) (map[string]error, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -137,11 +138,11 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	return f, f.confirms(a)
 }
 
-// confirms returns an error if, according to these fresh facts, an automatic failover is no longer
-// needed or allowed.
+// confirms returns an error if the automatic failover is no longer needed or allowed, judging by f,
+// which has just been gathered.
 //
-// Only the healing actor can work out some of the facts, such as which disks are failing. So
-// confirms first copies those from the facts that originally led to the failover.
+// Freshly gathered [facts] lack some details, such as which disks are failing. Those are filled in
+// from a.basis.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {

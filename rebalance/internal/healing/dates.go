@@ -16,9 +16,8 @@ import (
 // first read it.
 type dates map[int64]time.Time
 
-// next returns a new table for the timestamps that are now in the stored state: those of the
-// pending rebuild, returns and stops. Timestamps that d already has keep their converted times. It
-// doesn't modify d.
+// next returns a new [dates] table for the timestamps in h. A timestamp that is already in d keeps
+// its value on the monotonic clock. It doesn't modify d.
 func (d dates) next(h *catalog.Healing, now time.Time) dates {
 	next := dates{}
 	add := func(stored time.Time) {

@@ -56,27 +56,27 @@ type decision struct {
 	waits map[string]error
 	// rebuildBlocked is why the rebuild can't start in any bucket, or nil.
 	rebuildBlocked error
-	// returns has the state of each pending return.
+	// returns has an entry for each failed-over node that is to be added back automatically.
 	returns []plannedReturn
 
-	// releases are the leader's final answers to nodes that have asked to stop their engines. They
-	// are to be sent now.
+	// releases are the answers to send now to nodes that have asked to stop their engines. Each
+	// [release] either approves the stop or reports a problem.
 	releases []release
-	// awaitsStop means that a stop is under way, so no step may start except those of a handover.
+	// awaitsStop means that a node is about to stop its engine. Meanwhile a [step] may only start
+	// if it prepares for that: see [kind.isForStop].
 	awaitsStop bool
-	// stopsHealing means that the step that the manager is running on its own initiative has to be
-	// interrupted. That may be a return, a rebuild, a failback, or a step of a handover.
+	// stopsHealing means that any [step] that the manager has started on its own initiative has to
+	// be interrupted: see [kind.isAutomatic].
 	stopsHealing bool
 	// stopsRebalance means that any running rebalance has to be interrupted, even if an operator
 	// has started it.
 	stopsRebalance bool
-	// turns names the nodes whose turn it is to stop. Nodes stop one after another, so all other
-	// stopping nodes wait for these. It is a node's turn in two cases:
+	// turns names the nodes that have been cleared to prepare for stopping their engines. Nodes
+	// stop one at a time, so other nodes that ask to stop must wait.
 	//
-	//   - The next step of its handover is about to start.
-	//   - It has asked for permission to stop, and its handover is already under way.
-	//
-	// The next decision also looks at this list: see [facts.hasTurn].
+	// A node is listed if its next [step] is about to start, or if it has asked for permission to
+	// stop and has already begun to move its vbuckets away. [facts.hasTurn] reads the list in the
+	// next call of [decide].
 	turns []string
 	// queued has, by node, the reason why the node's stop is waiting. The reason is sent to the
 	// caller.
@@ -85,8 +85,8 @@ type decision struct {
 	// result is the reply for the caller of [Service.Reconcile]. It is only set if the decision is
 	// made for such a call.
 	result cluster.Reconciliation
-	// isBalanced means that the data is already on the nodes that the caller of [Service.Reconcile]
-	// wants the cluster to have. It is false if the decision isn't made for such a call.
+	// isBalanced means that the data is already on the nodes that were passed to
+	// [Service.Reconcile]. It is false outside a call of Reconcile.
 	isBalanced bool
 }
 
@@ -102,8 +102,8 @@ const (
 	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
-	// These steps are only taken for a call of [Service.Reconcile], to bring the cluster closer to
-	// the nodes that the caller wants.
+	// Only [Service.Reconcile] starts these steps, in order to reach the membership that its caller
+	// has asked for.
 	followStep    kind = "change of address"
 	announceStep  kind = "announcement of new addresses"
 	failoverStep  kind = "failover"
@@ -114,14 +114,14 @@ const (
 	removeStep    kind = "removal"
 )
 
-// isAutomatic reports whether the manager starts steps of this kind on its own initiative. The
-// other kinds are only taken for a call of [Service.Reconcile]. They are carried out like an
-// operator's commands, with all the same checks, and never with an option that accepts data loss.
+// isAutomatic reports whether the manager starts steps of this kind on its own initiative. All
+// other steps need a call of [Service.Reconcile]. They are carried out like an operator's commands,
+// with all the same checks, and never with an option that accepts data loss.
 func (k kind) isAutomatic() bool {
 	return k == returnStep || k == rebuildStep || k == failbackStep || k.isForStop()
 }
 
-// isForStop reports whether steps of this kind are part of a handover.
+// isForStop reports whether steps of this kind prepare a node for a planned stop of its engine.
 func (k kind) isForStop() bool { return k == handoverStep || k == persistStep || k == leaveStep }
 
 // step is one operation.
@@ -143,7 +143,7 @@ type step struct {
 	// means that the other nodes have already been given time to write their changes to disk
 	// ([persistStep]), so the failover needn't wait for that again.
 	hasAwaitedDisks bool
-	// basis is the snapshot that led to the step.
+	// basis is the state of the cluster from which this step was chosen.
 	basis *facts
 }
 
@@ -184,9 +184,8 @@ func (f *facts) obstacle(s *step) error {
 	return fmt.Errorf("the manager is busy: %s", f.State)
 }
 
-// forbids returns why a step isn't allowed, or nil. Unlike [facts.obstacle], it ignores the running
-// operation. So forbids can also check a step that has already begun, which would otherwise count
-// as its own obstacle.
+// forbids returns why a [step] isn't allowed, or nil. Unlike [facts.obstacle], it doesn't require
+// the manager to be idle, so it can also check a step that is already running.
 func (f *facts) forbids(s *step) error {
 	switch {
 	case f.Maintenance && !s.ignoresMaintenance:

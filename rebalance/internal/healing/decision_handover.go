@@ -33,12 +33,9 @@ const (
 	windDownTime = 8 * time.Second
 )
 
-// turnOutcome says whether a node keeps its turn to stop after the leader has given it a final
-// answer.
-//
-// Nodes stop one at a time. As long as a node keeps its turn, it counts as stopping, and other
-// nodes that want to stop have to wait. The store records the turn as a [catalog.CleanStop], called
-// the stored stop below, which is updated when the answer is given.
+// turnOutcome says whether a node still counts as stopping once the leader has answered its request
+// to stop the engine. While it does, the store has a [catalog.CleanStop] for it, and other nodes
+// that want to stop have to wait.
 type turnOutcome int
 
 const (
@@ -59,10 +56,8 @@ type release struct {
 	isRepeated bool
 }
 
-// record updates the stored state to reflect the leader's final answer to a stopping node.
-// Depending on r.turn, the node is added to the list of stopping nodes, removed from it, or left as
-// it is. If the answer reports a problem for the first time, the problem is also recorded as an
-// incident.
+// record stores the effects of a [release]. It adds or removes the node's [catalog.CleanStop]
+// according to the [turnOutcome], and records an incident if the release reports a new problem.
 func (r release) record(h *catalog.Healing, at time.Time) {
 	switch r.turn {
 	case turnKept:
@@ -112,10 +107,9 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		mustAbort := d.handoverRefusal(n) != nil || !hasTime
 		d.awaitStep(mustAbort)
 	case stopPersisting:
-		// We are waiting for the other nodes to write their changes to disk, so that we can tell
-		// the caller that the machine can be spared. Give up if that answer is no longer possible,
-		// for example because time is short. The step's own timeout isn't enough: it may have been
-		// set for an earlier request with a later deadline.
+		// The other nodes are writing their changes to disk, so that we can declare the stop safe.
+		// Abort if we can't do that anyway, for example because time is short. The step's timeout
+		// may be too long, since the node may have sent a new request with an earlier deadline.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
@@ -141,8 +135,8 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	}
 }
 
-// awaitStep is called while a step of a handover is running, and keeps unrelated steps from
-// starting. If mustAbort is set, it also interrupts the running step.
+// awaitStep records that a running [step] is preparing a node to stop its engine, so that no other
+// work starts meanwhile. If mustAbort is set, that step is to be interrupted.
 func (d *decision) awaitStep(mustAbort bool) {
 	d.awaitsStop = true
 	if mustAbort {
@@ -150,19 +144,15 @@ func (d *decision) awaitStep(mustAbort bool) {
 	}
 }
 
-// mayBeSpared reports whether we may yet tell a stopping node that the cluster can do without its
-// machine. All of these must hold:
-//
-//   - The node's request to stop asks that question.
-//   - There is enough time left for the other nodes to write their changes to disk.
-//   - [decision.objection] finds no reason against the stop.
+// mayBeSpared reports whether the leader may yet declare it safe to stop a node's engine. It is
+// false if the node hasn't asked for such a judgement, if there is a [decision.objection], or if
+// too little time is left for the [persistStep].
 func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
 	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
 
-// releaseOnceOut releases a node that has been failed over, as soon as clients have had time to
-// fetch the map without it. If the deadline comes first, the node is released just before the
-// deadline.
+// releaseOnceOut lets a failed-over node stop its engine as soon as clients have had time to fetch
+// the new map. It does so earlier if the node's request to stop is about to time out.
 func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
 	haveClientsPolled := d.At.Sub(progress.endedAt) >= mapPollTime
 	isOutOfTime := d.timeLeft(n) <= releaseTime
@@ -173,15 +163,15 @@ func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
 
 func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.Sub(f.At) }
 
-// awaitTurn handles a stopping node whose actives aren't being moved at the moment. If the node's
-// handover can begin, it does. If it can't begin yet, the node waits. If no handover is possible,
-// the node gets the leader's final answer.
+// awaitTurn handles a node that is about to stop its engine, and whose actives aren't being moved
+// at the moment. It starts to move them, makes the node wait, or tells the node why they can't be
+// moved.
 //
-// It is only for stops that may go ahead without the leader's permission.
+// Nodes that ask for permission to stop are handled by [decision.advancePermission] instead.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	refusal := d.handoverRefusal(n)
-	// If handovers are turned off, the node normally gets its answer at once. But if they were
-	// turned off while a handover is moving actives, the node has to wait for those moves to end.
+	// If the settings don't allow moving actives off a stopping node, the node normally needn't
+	// wait. But if the setting changed during such moves, it has to wait for them to end.
 	areHandoversOff := !handsOver(d.Settings) && d.Run != rebalancer.Handover
 	switch {
 	case areHandoversOff, !d.takesPart(n.Name):
@@ -197,8 +187,8 @@ func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	}
 }
 
-// beginHandover offers the first step of a handover, and returns nil. If the stop has to wait, it
-// returns the reason instead.
+// beginHandover proposes the first [step] in moving a stopping node's vbuckets to other nodes, and
+// returns nil. If the node has to wait, it returns the reason instead.
 func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	recovery := d.recovery(n)
 	if blockage := d.blockage(n); blockage != nil {
@@ -218,15 +208,11 @@ func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	return nil
 }
 
-// offerLeave proposes the next step for a stopping node whose actives have been moved away. It is
-// only for stops that may go ahead without the leader's permission.
+// offerLeave proposes the failover of a stopping node whose actives have been moved away. If
+// [decision.mayBeSpared] is true, a [persistStep] comes first. If no bucket allows the failover,
+// the node is told why.
 //
-// The next step is normally to fail the node over. There are two exceptions:
-//
-//   - If the node can't leave any bucket, it gets the leader's final answer instead, with the
-//     reason.
-//   - If the node has asked whether the cluster can spare its machine, and the answer may be yes,
-//     we first wait for the other nodes to write their changes to disk.
+// Nodes that ask for permission to stop are handled by [decision.advancePermission] instead.
 func (d *decision) offerLeave(n node, progress *stopProgress) {
 	refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n))
 	switch {
@@ -239,12 +225,11 @@ func (d *decision) offerLeave(n node, progress *stopProgress) {
 	}
 }
 
-// offerInTurn proposes a step of a node's handover, and gives that node the turn, so that all other
-// stopping nodes wait for it.
+// offerInTurn passes a [step] that prepares a node's stop to [decision.offer], and makes all other
+// stopping nodes wait for that node.
 //
 // It interrupts any running rebalance, which would fail anyway once the node is gone. It also
-// interrupts the steps that the manager is running on its own initiative, and only proposes the new
-// step once those have ended.
+// interrupts the manager's automatic work, and holds the step back until that work has ended.
 func (d *decision) offerInTurn(s *step) {
 	d.turns = append(d.turns, s.nodes[0])
 	d.stopsRebalance = true
@@ -253,10 +238,10 @@ func (d *decision) offerInTurn(s *step) {
 	}
 }
 
-// decline gives a stopping node the final answer that it has to stay in its buckets. The engine may
-// stop as soon as it has that answer, and a stop in the middle of a takeover would leave the
-// vbucket without an active. So decline first interrupts any automatic moves, and only answers once
-// they have ended.
+// decline tells a stopping node that its vbuckets can't all be handed over. The engine may stop
+// anyway once it has an answer, and a stop in the middle of a takeover would leave the vbucket
+// without an active. So decline interrupts any automatic moves, and only answers once they have
+// ended.
 func (d *decision) decline(n node, why error) {
 	if d.makeWay() {
 		d.release(n, why)
@@ -277,9 +262,8 @@ func (d *decision) stopsRun() bool {
 	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
-// takesPart reports whether a stopping node may have vbuckets to hand over. That is the case if
-// some bucket depends on the node, and the node isn't failed over. It is also the case if the node
-// is just being added back after a failover, because it is then about to get vbuckets.
+// takesPart reports whether a stopping node may have vbuckets to hand over. A failed-over node has
+// none, unless a running [returnStep] is moving vbuckets back to it.
 func (d *decision) takesPart(name string) bool {
 	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
 	return isActiveInABucket || d.memory.isRunning(returnStep, name)
@@ -294,16 +278,12 @@ func (d *decision) isHealing() bool {
 	return d.Run.Automatic() || slices.ContainsFunc(slices.Collect(maps.Keys(d.memory.running)), kind.isAutomatic)
 }
 
-// release gives a stopping node the leader's final answer. If the node hasn't left all its buckets,
-// the answer reports that as a problem, and gives the error as the reason: see
-// [facts.whyStillInBuckets].
+// release ends a node's wait to stop its engine. If some buckets still depend on the node, the
+// answer reports that as a problem, with the given error as the reason.
 //
-// In three cases the node still counts as stopping afterwards, which gives it time to restart and
-// makes other stops wait:
-//
-//   - It is no longer in any bucket.
-//   - It has handed over at least some vbuckets.
-//   - systemd is stopping its engine.
+// The node is recorded as stopping if there is no such problem, if it has handed over some
+// vbuckets, or if systemd is stopping its engine. That record makes other stops wait, and delays an
+// automatic failover so that the node can restart.
 func (d *decision) release(n node, why error) {
 	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
 	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
@@ -352,11 +332,11 @@ func (n node) hasRestarted() bool {
 	return isEngineRunning && reportsNoMark
 }
 
-// stopChanges compares the store's list of stopping nodes with the state of the cluster, and
-// returns the nodes to add to the list and those to remove.
+// stopChanges returns the nodes whose [catalog.CleanStop] records have to be added, and those whose
+// records have to be removed.
 //
-// A node is added if its engine was shut down cleanly without being listed, usually because nobody
-// asked for a handover. A node is removed once it is back, or is no longer expected back.
+// A record is added if an engine was shut down cleanly but has none, usually because nobody told
+// the leader in advance. It is removed once the node is back, or is no longer expected back.
 func (f *facts) stopChanges() (begun, over []string) {
 	for _, s := range f.Stops {
 		n := f.member(s.Node)

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides which copies a stopping node can give up, and which nodes get its actives.
+// This file decides where a node's actives move before its engine stops, and in which buckets the
+// node can then be failed over.
 
 // handoverOrder returns the order for the rebalance that moves a node's actives to their replicas.
 // The order lists no buckets if no active can be moved.
@@ -35,7 +36,7 @@ func (f *facts) handoverOrder(name string) rebalancer.Order {
 	return order
 }
 
-// canLeave reports whether a node can be failed over in any of its buckets.
+// canLeave reports whether a node can be failed over in at least one of its buckets.
 func (f *facts) canLeave(name string) bool {
 	obstacles := f.leaveObstacles(name)
 	return slices.ContainsFunc(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
@@ -72,8 +73,9 @@ func (n activesLeftError) Error() string {
 	return fmt.Sprintf("the moves have ended with %s left", count(int(n), "active"))
 }
 
-// leaveObstacle returns why a node can't be failed over in a bucket now, or nil. If the only
-// obstacle is that the node still has actives, the error is an [activesLeftError].
+// leaveObstacle returns why a stopping node can't be removed from a bucket's map now, or nil. Its
+// actives must move away first, or their latest writes could be lost. If that is the only obstacle,
+// the error is an [activesLeftError].
 func (f *facts) leaveObstacle(name string, doc store.BucketDoc) error {
 	found := f.Findings[doc.Name]
 	err := cmp.Or(f.handoverObstacle(name, doc), found.Refusal(doc, found.Needing(doc.Map, name)))

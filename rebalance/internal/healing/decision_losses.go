@@ -16,34 +16,34 @@ import (
 // maps, so a map is replaced instead of being changed.
 type history struct {
 	// HealthySince says since when a node has been healthy without interruption. It only has
-	// entries for the healthy nodes that await a return or a failback.
+	// entries for healthy nodes that are waiting to get their vbuckets back.
 	HealthySince map[string]time.Time
-	// Unrelated is keyed by a member and a reported loss of writes. An entry is true if the manager
-	// has seen that the member doesn't have the lost writes. If the entry is false or missing, the
-	// member may have those writes.
+	// Unrelated is true for a member and a [cluster.PossibleLoss] if the member is known to have
+	// nothing to do with that loss. Otherwise its old copies may still hold the writes that the
+	// bucket's current copies lack.
 	Unrelated map[lossOn]bool
 	// Rejoining is the set of members that have been absent from a bucket's map, for example after
 	// a failover. They may still hold old copies from before their absence.
 	Rejoining map[string]bool
 }
 
-// lossOn identifies a member together with a loss. A loss is identified by its bucket, and by the
-// time when it was found, in Unix nanoseconds.
+// lossOn identifies a member together with a [cluster.PossibleLoss] of writes. The loss is
+// identified by its bucket, and by the time when it was found, in Unix nanoseconds.
 type lossOn struct {
 	node, bucket string
 	found        int64
 }
 
-// mayHaveWrites reports whether writes that a bucket has lost may survive in a node's old copies.
-// If they may, the manager neither discards those copies nor removes the node.
+// mayHaveWrites reports whether a node's old copies may still hold the writes that are missing
+// after a [cluster.PossibleLoss]. If so, the manager neither discards those copies nor removes the
+// node.
 //
 // The result is true unless one of the following is known:
 //
-//   - At some time after the loss was recorded, the node was in the map and held no changes that
-//     the other copies lacked. (An automatic failover records this in the node's
-//     [catalog.PendingReturn]. For other nodes, [facts.observeCopies] detects it.)
+//   - At some time after the loss, the node was in the map with no changes that the other copies
+//     lacked, so it can't have had the missing writes either.
 //   - The node's copies of the bucket are gone.
-//   - The node has been added back, and the lost writes were made after it was failed over.
+//   - The node has been added back, and the missing writes were made after it was failed over.
 func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bool {
 	switch p := f.Return(name); {
 	case f.Unrelated[lossOn{name, bucket, loss.Found.UnixNano()}]:
@@ -57,12 +57,9 @@ func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bo
 	}
 }
 
-// observeCopies uses the cluster's status to update two sets:
-//
-//   - f.Unrelated, the members that can't have the writes that a bucket has lost.
-//   - f.Rejoining, the members that may still hold copies from before they left a bucket's map.
-//
-// The status comes from f.Goal, which is only set during a call of [Service.Reconcile].
+// observeCopies updates the fields Unrelated and Rejoining of the [history], which track whose old
+// copies may hold writes that the current copies lack. It needs the status in f.Goal, which is only
+// set during a call of [Service.Reconcile].
 func (f *facts) observeCopies() {
 	unrelated, rejoining := map[lossOn]bool{}, map[string]bool{}
 	for _, n := range f.Goal.members {
@@ -81,10 +78,9 @@ func (f *facts) observeCopies() {
 				case isKnown:
 					unrelated[key] = before || isCompared
 				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
-					// This is the first time that we see this loss. Judge the node by the status
-					// only if the loss was found before the status was read. Otherwise the status
-					// may show the map from before the loss, so leave the question to the next
-					// status.
+					// This loss is new to us. A node that has stayed in the map and has no diverged
+					// changes doesn't have the lost writes. That only follows from a map that is
+					// newer than the loss, hence the comparison of times above.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}
@@ -130,9 +126,9 @@ func (f *facts) conflictIn(doc store.BucketDoc) error {
 	return nil
 }
 
-// damageIn returns why a failed-over node can't get its vbuckets of a bucket back without an
-// operator's decision, or nil. For example, the bucket may have lost vbuckets, or may have lost
-// writes that the node still has.
+// damageIn returns why a failed-over node can't rejoin a bucket without an operator's decision, or
+// nil. Rejoining may discard the node's old copies, which could be the last source of vbuckets or
+// writes that the bucket has lost.
 func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p.Node, doc.Name, loss) }
 	err := f.damage(doc)
@@ -150,14 +146,13 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	return err
 }
 
-// damageAfterHandover returns why a node needs an operator's decision to get its vbuckets of a
-// bucket back, or nil. It is the variant of [facts.damageIn] for a node that was failed over for a
-// planned stop.
+// damageAfterHandover is the variant of [facts.damageIn] for a node that was failed over for a
+// planned stop. It returns an error if an operator has to intervene before the node gets its
+// vbuckets back.
 //
-// Lost vbuckets and lost writes don't keep such a node from rejoining the bucket, because its
-// copies may hold the lost data. Once it has rejoined, the janitor restores lost vbuckets from
-// those copies, and preserves any of them that hold lost writes. An operator is only needed if data
-// is still missing after that.
+// Such a node may rejoin a bucket that has lost data, because the janitor then restores lost
+// vbuckets from the node's copies, and doesn't delete copies that hold lost writes. An operator is
+// only needed if data is still missing after that.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

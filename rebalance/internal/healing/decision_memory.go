@@ -13,30 +13,31 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 )
 
-// memory has what the decisions need to know about the past, and a snapshot doesn't show. The
-// memory isn't stored, so a new manager restarts all delays, and retries most failed steps at once.
-// A new manager may also ask an operator to accept a possible loss that its predecessor had ruled
+// memory holds the past events that [decide] needs in addition to the current [facts].
+//
+// It isn't stored, so a new manager restarts all delays, and retries most failed steps at once. A
+// new manager may also ask an operator to accept a possible loss that its predecessor had ruled
 // out.
 type memory struct {
-	// last is the previous snapshot. Its time is zero before this manager's first snapshot.
+	// last has the [facts] from the previous call of [memory.observe]. Before the first call,
+	// last.At is zero.
 	last facts
 	// running has the steps that have begun and not ended. A step that starts a rebalance lasts
 	// until that rebalance ends.
 	//
 	// Invariant: at most one step of each kind is running.
 	running map[kind]*step
-	// failures holds the retry backoff of each step that has failed. An entry is removed when a
-	// retry succeeds without skipping any copy or bucket, or when [memory.observe] finds that the
-	// failure no longer matters. The steps that prepare a node for a planned stop have no backoff.
+	// failures holds the retry backoff of each [step] that has failed. An entry lasts until the
+	// whole step succeeds, or until [memory.observe] finds that it no longer matters.
 	failures map[subject]failure
 	// stops has the progress of each stop, by node.
 	//
 	// Invariant: after [memory.observe], there is exactly one entry for each node in the snapshot's
 	// field Marked.
 	stops map[string]*stopProgress
-	// membersChanged is when this manager last noticed a change of the members. Such a change
-	// suggests that machines are being replaced, so for [quietTime] after it, nodes that ask for
-	// permission to stop have to wait.
+	// membersChanged is when this manager last noticed a change of the members. It may be one of a
+	// series, as when machines are replaced one by one, so no node gets permission to stop its
+	// engine for [quietTime] afterwards.
 	membersChanged time.Time
 	// situation is a fingerprint of the members and the goal. When it changes, a step towards the
 	// goal that has failed before may now succeed, so the backoffs of those steps are forgotten.
@@ -62,12 +63,10 @@ func (s *step) subject() subject {
 	return subject{s.kind, fmt.Sprint(s.nodes, s.order.Remove, s.save)}
 }
 
-// failure is the state of a step's backoff.
+// failure is the retry state of a [step] that has failed.
 //
-// One bad copy or bucket must not hold up all the others. So after a failure, the step is repeated
-// at once, without the copies or buckets that have failed. This goes on until nothing else is left
-// to do, and these attempts together are called a round. When the backoff is over, the next round
-// begins with a complete attempt.
+// One bad copy or bucket must not hold up the others, so the step continues at once without it. The
+// skipped copies and buckets are retried after a backoff, which begins a new [round].
 type failure struct {
 	// cause is the error of the latest failed attempt.
 	cause error
@@ -78,9 +77,9 @@ type failure struct {
 	round
 }
 
-// round lists the copies and buckets that a step's retries must skip. When a step fails on some
-// copies or buckets, it is retried at once without them, so that the others can make progress. One
-// full attempt and the partial retries after it make up a round: see [failure].
+// round is the state of one pass of a [step] over all its work. It lists the copies and buckets
+// that have failed in this pass. They are skipped until the next pass, so that the others can make
+// progress.
 type round struct {
 	copies  []planner.Copy
 	buckets []string
@@ -89,13 +88,13 @@ type round struct {
 	isCounted bool
 }
 
-// maxFailed is how many copies may fail before a rebuild skips whole buckets. That many failures
-// suggest a common cause.
+// maxFailed is how many replicas a rebuild skips individually after failing to build them. That
+// many failures suggest a common cause, so after that it skips whole buckets.
 const maxFailed = 16
 
-// backoff returns the delay after the given number of failed rounds. There is no limit on the
-// rounds: a step is retried until it succeeds. A rebalance is expensive and leaves a report, so the
-// backoff of the steps that start one grows to 8 min.
+// backoff returns how long to wait before retrying a [step] that has failed the given number of
+// times in a row, counting each [round] once. A step is retried until it succeeds. Rebalances are
+// expensive, so the steps that start one have a higher maximum delay.
 func (k kind) backoff(rounds int) time.Duration {
 	switch {
 	case k.isAutomatic():
@@ -113,9 +112,9 @@ func doubled(delay time.Duration, times int, maxDelay time.Duration) time.Durati
 	return delay
 }
 
-// nextAttempt builds the next attempt at a step. If some copies or buckets have failed since the
-// last full attempt, it skips them, so that they don't hold up the rest. If nothing has failed, or
-// if skipping would leave no work, it returns the full step.
+// nextAttempt builds the next attempt at a [step]. It skips the copies and buckets that have failed
+// in the current [round], so that they don't hold up the rest. Once no other work is left, it
+// includes them again.
 //
 // The callback constructs the step without the copies and buckets that are passed to it. It returns
 // nil if that leaves no work.
@@ -143,8 +142,8 @@ func (m *memory) handleBegin(s *step) {
 	}
 }
 
-// handleEnd records how a step has ended, and updates its backoff. The argument hasRun means that
-// the step got as far as starting its rebalance, and that err is the result of that rebalance.
+// handleEnd records how a [step] has ended, and updates its backoff. Many steps end with a
+// rebalance. For those, hasRun means that the rebalance was started, and that err is its result.
 func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	delete(m.running, s.kind)
 	if s.kind.isForStop() {
@@ -193,11 +192,10 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	}
 }
 
-// warmUpError marks a step that failed while a node was still loading its data from disk.
+// warmUpError marks a [step] that failed while a node was still loading its data from disk.
 //
-// A step that adds a node back may interrupt a running rebuild of replicas, but normally only on
-// its first attempt. The node loads its data before that interruption. So an attempt that fails
-// with this error has interrupted nothing, and its retry is still allowed to.
+// Adding a node back may interrupt a rebuild of replicas, but normally only on the first attempt.
+// An attempt that fails with this error doesn't count, because it hasn't interrupted anything yet.
 type warmUpError struct{ error }
 
 func (e warmUpError) Unwrap() error { return e.error }
@@ -206,12 +204,9 @@ func (e warmUpError) Unwrap() error { return e.error }
 // operator has intervened.
 var errPreempted = errors.New("the step was preempted")
 
-// resultOf returns the error of a rebalance, or [errPreempted] if the rebalance was only cut short
-// to make way for one of these:
-//
-//   - The next manager.
-//   - A failover, a more urgent step, or an operator's command.
-//   - Letting clients back onto a restarted node, which other buckets are waiting for.
+// resultOf returns the error of a rebalance, or [errPreempted] if the rebalance was interrupted
+// through no fault of its own. Examples are a change of manager, a failover, an operator's command,
+// and the restart of a node that had been failed over.
 func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
@@ -273,11 +268,11 @@ func (m *memory) hasFailed(k kind, matches func(error) bool) bool {
 	return false
 }
 
-// observe updates the memory from a new snapshot of the cluster, and must be called before the
-// snapshot is passed to [decide]. It carries the [history] over from the previous snapshot, updates
-// m.stops, and forgets the failed attempts that no longer matter.
+// observe updates the [memory] from new [facts], and must be called before they are passed to
+// [decide]. It also fills in their [history].
 //
-// It returns the nodes that went down again while they were waiting to get their actives back.
+// It returns the nodes that have gone down again before a [failbackStep] could move their actives
+// back to them.
 func (m *memory) observe(f *facts) (crashed []string) {
 	isSameReturn := func(name string) bool { return f.Return(name).Since.Equal(m.last.Return(name).Since) }
 	f.history = m.last.history

@@ -16,34 +16,30 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides whether the cluster can spare a machine, and what a call for permission does
-// next. "Permission" in the package documentation has the rules, and "Clean stops" explains the
-// terms.
+// This file decides whether it is safe for the cluster to lose a machine for a while, and handles
+// requests for [handover.Permission] to stop an engine. "Permission" in the package documentation
+// has the rules.
 
 const (
-	// quietTime is how long a node that asks for permission to stop has to wait after the members
-	// have changed. Such a change suggests that machines are being replaced, and the cluster can
-	// look whole between two steps of a replacement. A replacement is normally recorded in the
-	// store, but the shearpin command of release 1.1 doesn't do that.
+	// quietTime is how long nodes get no permission to stop their engines after the members have
+	// changed. The change may be part of a replacement of several machines, which a stop must not
+	// disturb. The delay is a fallback for release 1.1, whose command doesn't record replacements
+	// in the store.
 	quietTime = time.Minute
-	// longestReplacement is how long it is assumed to take to replace a cluster's machines. No node
-	// should get permission to stop during that time.
-	//
-	// A replacement restarts the managers, so a new leader may take over in the middle of one. If
-	// the membership changed less than longestReplacement ago, the new leader therefore holds back
-	// all permissions to stop for [quietTime].
+	// longestReplacement is how long replacing a cluster's machines is assumed to take at most. A
+	// new leader that finds a more recent change of membership may have taken over in the middle of
+	// a replacement. It therefore acts as if it had just seen that change: see [quietTime].
 	longestReplacement = 10 * time.Minute
 )
 
 func (n node) asksPermission() bool { return n.Machine.Stop.Kind == handover.Permission }
 
-// needsVerdict reports whether the answer to the node's request to stop has to say if the cluster
-// can spare the machine. That applies to the kinds [handover.Advisory] and [handover.Permission],
-// whose callers may call the stop off.
+// needsVerdict reports whether the node wants to be told if stopping its engine is safe. That
+// applies to [handover.Advisory] and [handover.Permission] requests, whose senders may call the
+// stop off.
 func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != handover.Certain }
 
-// isReachable reports whether the node's agent is connected and its engine is running, so that an
-// answer can get through to the caller.
+// isReachable reports whether the node's agent is connected and its engine is running.
 func (n node) isReachable() bool { return n.Connected && !n.Gone() }
 
 // advancePermission decides what happens next for a node that has asked for permission to stop, and
@@ -57,8 +53,8 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 	why, refusal := d.objection(n, progress), d.handoverRefusal(n)
 	isInBuckets := d.bucketsOf(n.Name) != nil
 	isLate := left <= 0 || (isInBuckets && left <= phase.timeNeeded())
-	// If the node can't hand over, its request is refused at once. The exception is a node that
-	// can't be reached: its agent may only be restarting, so its request may keep waiting.
+	// If the node's vbuckets can't be moved away, refuse the permission at once. But if the node
+	// has become unreachable since it asked, let it wait: its agent may just be restarting.
 	cannotHandOver := isInBuckets && refusal != nil && n.isReachable()
 	mayKeepWaiting := phase == stopWaiting && left > windDownTime
 	isComplete := !isInBuckets && progress.hasAwaitedDisks
@@ -85,10 +81,11 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 	}
 }
 
-// offerNextStep offers the next step for a node that has asked for permission to stop. There are
-// three steps: the node's actives move to their replicas, the other nodes write their changes to
-// disk, and the node is failed over. If the node won't be able to leave one of its buckets,
-// offerNextStep refuses the permission instead.
+// offerNextStep chooses the next [step] for a node that has asked for permission to stop. First the
+// node's actives move to their replicas, then the other nodes write their changes to disk, and
+// finally the node is failed over.
+//
+// If some bucket won't allow that failover, offerNextStep refuses the permission instead.
 func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) {
 	order := d.handoverOrder(n.Name)
 	mayMove := len(order.Buckets) > 0 && (phase == stopWaiting || phase == stopPreempted)
@@ -128,9 +125,8 @@ func (f *facts) stillPermits(n node, s *step) bool {
 	return f.timeLeft(n) > 0 && later.objection(n, &stopProgress{phase: stopLeaving}) == nil
 }
 
-// objection returns why the cluster can't spare n now, or nil. The reasons come from the snapshot,
-// and from the [survey], which has the facts that are slow to gather. If there are several reasons,
-// one from the snapshot is preferred, because the snapshot is fresher and knows which nodes are
+// objection returns why it isn't safe to stop n's engine now, or nil. It prefers a reason from the
+// current [facts] to one from the [survey], which may be older and doesn't know which nodes are
 // stopping.
 func (d *decision) objection(n node, progress *stopProgress) error {
 	if !n.isReachable() {
@@ -148,10 +144,9 @@ func (d *decision) otherMembers(n node) (problem error) {
 		if other.Name == n.Name {
 			continue
 		}
-		// Normally n must not stop if another node has asked to stop too. But several
-		// [handover.Advisory] requests, which their callers may still call off, can arrive at once,
-		// and those still waiting must not block the first. So an advisory request is only blocked
-		// by a [handover.Certain] one, whose engine will stop whatever the leader answers.
+		// Normally n must not stop if another node has asked to stop too. But simultaneous
+		// [handover.Advisory] requests would then all block each other. So for an advisory request,
+		// another node's request only counts if it is [handover.Certain].
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned
@@ -179,9 +174,8 @@ func (d *decision) otherMembers(n node) (problem error) {
 // otherWork returns an error if n shouldn't stop because the cluster is in the middle of something,
 // such as a maintenance window or a rolling restart.
 //
-// A running rebalance, or the manager's own repair work, only yields an error if n has asked for
-// permission, and so will obey a refusal. A node that may stop regardless interrupts such work
-// instead, in order to hand over its vbuckets.
+// Rebalances and the manager's own repairs only count if n has asked for [handover.Permission].
+// Other kinds of stop can't be prevented, so they interrupt such work instead.
 func (d *decision) otherWork(n node, progress *stopProgress) error {
 	runYields := d.Run.Automatic() && progress.phase.hasBegun()
 	hasUnfinishedRebalance := d.Retry != "" || (d.Run != "" && !runYields)
@@ -214,14 +208,14 @@ func (d *decision) haveMembersJustChanged() bool {
 	return d.At.Sub(d.memory.membersChanged) < quietTime
 }
 
-// missingReplicas returns an error if the named node shouldn't stop because some vbucket has fewer
-// complete copies than it should, although the cluster has enough members to hold them.
+// missingReplicas returns an error if some vbucket has fewer complete copies than it should,
+// although the cluster has enough members to hold them.
 //
-// The node's own departure doesn't count. If it has already left a bucket, one empty slot in each
-// of that bucket's chains is assumed to be the slot that it vacated.
+// The named node is about to stop, and may already have been failed over for that purpose. Its
+// copies aren't counted as missing.
 func (f *facts) missingReplicas(name string) error {
-	// Copies on other failed-over nodes don't count. The maps may still name such nodes, because a
-	// failover changes the maps last.
+	// Apart from the named node, a failed-over node's copies count as missing. The maps may still
+	// list them, because a failover changes the maps last.
 	leaving := lists.Exclude(f.FailedOver, name)
 	for _, doc := range f.Buckets {
 		own := 1
@@ -245,9 +239,9 @@ func (f *facts) missingReplicas(name string) error {
 	return nil
 }
 
-// surveyed returns the first reason not to stop n that the [survey] has found, or nil. The survey
-// covers etcd, the other managers and the cluster's status. Problems on n's own machine don't
-// count.
+// surveyed returns the first problem in the [survey] that makes it unsafe to stop n, or nil. The
+// survey covers etcd, the other managers and the cluster's status. Problems on n's own machine are
+// ignored, because a reboot may be their cure.
 func (f *facts) surveyed(n node, progress *stopProgress) error {
 	if f.Survey.Err != nil {
 		return f.Survey.Err
@@ -288,27 +282,23 @@ func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 	return slices.ContainsFunc(f.Members, func(m cluster.Node) bool { return m.Name == name && (isThere(m.Addr) || isThere(m.Agent)) })
 }
 
-// isConfirmed reports whether the facts are recent enough to conclude that the cluster can do
-// without n. The cutoff is n's latest request to stop, or the end of the latest step in handing
-// over its vbuckets, whichever is later. Two things must have happened since then:
+// isConfirmed reports whether the [facts] are recent enough to declare it safe to stop n. Two
+// things must have happened since [stopProgress.changedAt]:
 //
-//   - A new [survey] of the cluster's status has begun.
-//   - Every other node has answered. It isn't enough that they count as up, because an unresponsive
-//     node still does so for a few seconds.
+//   - A new [survey] has begun.
+//   - Every other node has been heard from. Being up isn't enough, because an unresponsive node
+//     counts as up for a few seconds.
 func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
 	since := progress.changedAt()
 	isUnheard := func(other node) bool { return other.Name != n.Name && other.Heard.Before(since) }
 	return !f.Survey.At.Before(since) && !slices.ContainsFunc(slices.Concat(f.Nodes, f.Away, f.Out), isUnheard)
 }
 
-// sendVerdict queues the final answer to a node's request to stop, in d.releases. If the requester
-// wants to know whether stopping is safe, sendVerdict checks that first:
+// sendVerdict queues a [release], the final answer to a node's request to stop its engine.
 //
-//   - If stopping is unsafe and the node has asked for permission, the permission is refused.
-//   - If stopping is unsafe and the request is [handover.Advisory], the reason is added to the
-//     answer.
-//   - If stopping looks safe, but the facts are too old to be sure, the answer is postponed for as
-//     long as the deadline allows.
+// If [node.needsVerdict] is true, it first checks that stopping is safe, and puts any objection
+// into the answer. If the [facts] are too old to be sure, it postpones the answer until the request
+// is about to time out.
 func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
 	var why error
@@ -335,8 +325,8 @@ func (d *decision) sendVerdict(r release) {
 	d.releases = append(d.releases, r)
 }
 
-// refuse denies a node permission to stop. The caller won't stop the engine, so other stops needn't
-// wait for this one any more. The node gets back any vbuckets that it has handed over.
+// refuse denies a node permission to stop. Its engine will keep running, so other nodes needn't
+// wait for it any more. The node gets back any vbuckets that it has handed over.
 func (d *decision) refuse(n node, why error) {
 	r := release{node: n, problem: fmt.Errorf("%s must not stop now: %w. %s", n.Name, why, wayOutOf(why)), turn: turnUnused}
 	if d.memory.stops[n.Name].hasTurn() {
@@ -372,11 +362,11 @@ func wayOutOf(why error) string {
 	return repairFirst
 }
 
-// observeMembers delays permissions to stop, by setting m.membersChanged, if the cluster's machines
-// seem to be in the middle of being replaced. Either of these signs is enough:
+// observeMembers sets m.membersChanged, which starts the [quietTime], if either of these suggests
+// that the cluster's machines are being replaced:
 //
 //   - The number of cluster members or of voting etcd members changes while a node is asking for
-//     permission to stop.
+//     permission to stop its engine.
 //   - This manager has just become the leader, and the store shows that the membership changed
 //     recently.
 func (m *memory) observeMembers(f *facts) {

@@ -9,16 +9,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 )
 
-// This file tracks how far each stop has come. [decision.advanceStop] says what happens in each
-// phase, and only [stopProgress.handle] changes the phase. "One reboot, from start to end" in the
-// package documentation describes the steps.
+// This file tracks the preparations for the planned stop of a node's engine. [decision.advanceStop]
+// says what happens in each [stopPhase], and only [stopProgress.handle] changes the phase. "One
+// reboot, from start to end" in the package documentation describes the steps.
 
-// stopPhase is how far the handover of a stopping node has come. A successful handover goes through
-// the phases waiting, moving, moved, leaving, left, releasing and released.
+// stopPhase is how far the preparations for stopping a node's engine have come. If all goes well,
+// the phases are waiting, moving, moved, leaving, left, releasing and released.
 //
-// If the answer has to say whether the cluster can spare the machine, the other nodes must first
-// write their changes to disk. The handover then goes from moved to persisting, and back to moved,
-// before it reaches the phase leaving.
+// If [node.needsVerdict] is true, a [persistStep] adds a detour from moved to persisting and back.
 type stopPhase string
 
 const (
@@ -39,9 +37,9 @@ func (p stopPhase) hasBegun() bool { return p != stopWaiting }
 
 func (p stopPhase) isInStep() bool { return p == stopMoving || p == stopPersisting || p == stopLeaving }
 
-// timeNeeded returns how much time it takes to finish handing over a node's vbuckets after this
-// phase. A node is refused permission to stop if it hasn't left its buckets yet, and has less than
-// this time until its deadline.
+// timeNeeded returns how much time the remaining preparations for stopping an engine need in this
+// phase. Permission to stop is refused if a bucket still depends on the node, and the request will
+// time out sooner than that.
 func (p stopPhase) timeNeeded() time.Duration {
 	if p == stopWaiting || p == stopMoving || p == stopPreempted {
 		return windDownTime
@@ -49,13 +47,13 @@ func (p stopPhase) timeNeeded() time.Duration {
 	return 2 * releaseTime // for the failover, and for the release
 }
 
-// isDecided reports whether the final answer has been chosen. No further step of the handover
-// begins after that.
+// isDecided reports whether the leader has chosen its final answer to the node's request to stop
+// the engine. No further [step] begins for that request.
 func (p stopPhase) isDecided() bool {
 	return p == stopReleasing || p == stopUndelivered || p == stopReleased
 }
 
-// stopEvent is something that may change the phase of a stop.
+// stopEvent is an event that may change a node's [stopPhase].
 type stopEvent int
 
 const (
@@ -77,8 +75,8 @@ const (
 // stopTransitions is the state machine of a planned stop. For each event, it lists the phases in
 // which the event applies, and the phase that follows. In any other phase, the event is ignored.
 //
-// A step can end in the phase [stopWaiting], although no step has begun in that phase. This happens
-// if the step was started for an earlier request to stop the same node.
+// Events that report the end of a [step] also apply in [stopWaiting], because the step may have
+// been started for an earlier request to stop the same node.
 //
 // A step that fails is never retried, because a stop has no time for a backoff. A step is only
 // repeated if it was interrupted for something more urgent.
@@ -105,37 +103,37 @@ var stopTransitions = map[stopEvent]struct {
 // its engine. It is only kept in memory. A new leader begins again in the phase [stopWaiting], and
 // sees from the maps what is left to do.
 type stopProgress struct {
-	// id and kind are those of the node's latest request to stop. They change if a new request
-	// replaces the earlier one and continues the same handover: see [stopProgress.continuesWith].
+	// id and kind are those of the node's latest request to stop. Several requests can share one
+	// [stopProgress]: see [stopProgress.continuesWith].
 	id   string
 	kind handover.Kind
-	// phase only changes as [stopTransitions] allows. Once the final answer has been chosen, the
-	// phase stays among releasing, undelivered and released.
+	// phase only changes as [stopTransitions] allows. Once [stopPhase.isDecided] is true, it stays
+	// true.
 	phase stopPhase
-	// hasAwaitedDisks means that a [persistStep] has run to its end without being preempted, so the
-	// step isn't repeated. If the step has failed, the field doubt says so.
+	// hasAwaitedDisks means that the wait for the other nodes to write their changes to disk
+	// ([persistStep]) is over, and won't be repeated. A failure of that wait is recorded in
+	// p.doubt.
 	hasAwaitedDisks bool
 	// doubt, if set, says why it isn't safe to stop the node. It holds one of two reasons, which
 	// have to be remembered because the cluster's later state won't reveal them:
 	//
-	//   - The node's last writes may not be on the other nodes' disks, because the wait for those
-	//     disks (the [persistStep]) failed or was skipped.
-	//   - Replicas were already missing before the node began to hand over its vbuckets. Once the
-	//     node has left the chains, their empty slots look just like the ones that it vacated.
+	//   - The node's last writes may not be on the other nodes' disks, because the [persistStep]
+	//     failed or was skipped.
+	//   - Some vbuckets were short of replicas to begin with, and the stop takes away another copy.
+	//     The node's own failover empties slots too, which hides the earlier shortage.
 	doubt error
 	// seenAt is when this manager first saw the node's request to stop. It doesn't change if a
 	// later call continues the same stop.
 	seenAt time.Time
-	// calledAt is when this manager first saw the node's latest request to stop. It equals seenAt
-	// unless a later request has replaced the first one.
+	// calledAt is like seenAt, but is reset whenever the node sends a new request to stop.
 	calledAt time.Time
-	// endedAt is when the latest step ended. It is zero until a step has ended.
+	// endedAt is when the latest [step] for this node ended, or zero if none has.
 	endedAt time.Time
-	// err is why a step has failed, or else the latest reason for which the stop has waited. If the
-	// stop runs out of time, the final answer gives this reason.
+	// err is why a [step] has failed, or else why the node last had to wait. The node is told this
+	// reason if its request to stop runs out of time.
 	err error
-	// release is the final answer. It is set exactly in the phases for which [stopPhase.isDecided]
-	// is true.
+	// release is the leader's final answer to the node's request to stop. It is set if and only if
+	// [stopPhase.isDecided] is true.
 	release release
 	// answered is when the latest answer, interim or final, was sent to the node.
 	answered time.Time
@@ -144,8 +142,8 @@ type stopProgress struct {
 // hasTurn reports whether it is this node's turn to stop. Nodes stop one at a time, so all others
 // have to wait meanwhile.
 //
-// The turn begins when the node starts to hand over its vbuckets. It ends when the leader chooses
-// its final answer to the node's request, unless that answer keeps the turn ([turnKept]).
+// The turn begins when the node starts to hand over its vbuckets. It ends with the node's
+// [release], unless that has the outcome [turnKept].
 func (p *stopProgress) hasTurn() bool {
 	if p.phase.isDecided() {
 		return p.release.turn == turnKept
@@ -153,9 +151,9 @@ func (p *stopProgress) hasTurn() bool {
 	return p.phase.hasBegun()
 }
 
-// changedAt returns when the node's latest request to stop appeared, or when the latest step of its
-// handover ended if that is later. Only facts that were gathered since then may be used to decide
-// that the cluster can spare the machine.
+// changedAt returns the time of the node's latest request to stop or the end of its latest [step],
+// whichever is later. Older observations can't show that the stop is safe, because another node may
+// have failed in the meantime.
 func (p *stopProgress) changedAt() time.Time { return latest(p.calledAt, p.endedAt) }
 
 func (p *stopProgress) handle(e stopEvent) {
@@ -164,9 +162,9 @@ func (p *stopProgress) handle(e stopEvent) {
 	}
 }
 
-// handleBegin advances the phase when one of the steps that prepare a node for its stop begins. It
-// also notes in p.doubt if replicas were missing beforehand, or if the wait for the other nodes'
-// disks is being skipped.
+// handleBegin advances the [stopPhase] when a [step] that prepares the node's stop begins. It also
+// records two reasons why the stop may be unsafe: replicas were missing beforehand, or the
+// [persistStep] is being skipped.
 func (p *stopProgress) handleBegin(s *step) {
 	if !p.hasTurn() {
 		p.doubt = s.basis.missingReplicas(s.nodes[0])

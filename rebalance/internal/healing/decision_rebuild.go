@@ -54,22 +54,22 @@ func (f *facts) refusesRebuild() string {
 //   - An automatic failover has scheduled a rebuild, and the configured delay has passed.
 //   - [Service.Reconcile] is running, which rebuilds replicas after any kind of failover.
 //
-// In the second case, the rebuild waits until the cluster's status has calculated what a rebalance
-// would move, because that rebalance may restore the replicas anyway.
+// Reconcile may also start a rebalance that restores the replicas anyway. So in the second case,
+// the rebuild waits while the moves of that rebalance are being calculated.
 func (d *decision) wantsRebuild() bool {
 	switch at := d.rebuildAt(); {
 	case d.Run == rebalancer.Rebuild, d.refusesRebuild() != "":
 		return false
 	case !at.IsZero():
-		// Once this manager has seen the rebuild fail, ignore the stored due time. The backoff in
-		// d.memory then decides when to retry.
+		// A rebuild is scheduled. Wait until it is due, unless this manager has already tried it
+		// and failed. The backoff in d.memory then decides when to retry.
 		return !d.At.Before(at) || d.memory.failures[subject{kind: rebuildStep}].cause != nil
 	}
 	return d.pursuesGoal() && !slices.ContainsFunc(d.Goal.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Planning })
 }
 
-// offerRebuild proposes a step that builds the next batch of missing replicas. If no more can be
-// built, it proposes a step that runs no rebalance, and only marks the scheduled rebuild as
+// offerRebuild proposes a [step] that builds the next batch of missing replicas. Once there is
+// nothing left to build, it proposes an empty step, whose completion marks the stored rebuild as
 // finished.
 func (d *decision) offerRebuild() {
 	if !d.wantsRebuild() {
@@ -114,8 +114,9 @@ func (f *facts) fullNodes(doc store.BucketDoc) []string {
 	return f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
 }
 
-// unbuildable returns the new replicas that could fill a bucket's empty slots, but must not be
-// built because the vbucket's existing copies have been found to differ or to be unreadable.
+// unbuildable returns the replicas that could fill a bucket's empty slots, but must not be built.
+// Building one would either copy from an unreadable active, or overwrite an old copy that may be
+// the correct one.
 func (f *facts) unbuildable(doc store.BucketDoc) (copies []planner.Copy) {
 	found := f.Findings[doc.Name]
 	for _, vb := range found.Open() {
@@ -139,8 +140,9 @@ func (f *facts) findingsObstacle(doc store.BucketDoc) error {
 	return f.Findings[doc.Name].Refusal(doc, slices.Compact(vbs))
 }
 
-// rebuildOf returns the step for the most urgent part of the rebuild of the given buckets, or nil
-// if no replica can be built. The step avoids the copies in the argument failed.
+// rebuildOf returns the next [step] in rebuilding the replicas of the given buckets, or nil if no
+// replica can be built. Chains that are too short for durable writes come first. The last argument
+// lists copies to avoid, because building them has failed before.
 func (f *facts) rebuildOf(docs []store.BucketDoc, failed []planner.Copy) *step {
 	order := rebalancer.Rebuild.Order("to rebuild the replicas", nil)
 	order.Avoid = planner.Avoid{Nodes: map[string][]string{}, Copies: failed, Leaving: f.Leaving.Emptying()}
@@ -166,10 +168,10 @@ func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
 	for _, r := range d.returns {
 		switch {
 		case r.step == nil || !slices.Contains(r.step.order.Returning[doc.Name], r.Node):
-			// The node isn't about to rejoin this bucket.
+			// The node isn't about to rejoin this bucket, so there is no reason to wait for it.
 		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(waitUntil)):
-			// The node is back, but is still loading its data, which may take hours. So the rebuild
-			// of the replicas doesn't wait for it any longer.
+			// Don't hold up the rebuild for this node: it is still loading its data, which may take
+			// hours.
 		case r.Running, r.Obstacle == "" && !r.At.After(waitUntil):
 			return fmt.Errorf("%s is back, and %w", r.Node, errReturnIsFaster)
 		}
@@ -194,7 +196,7 @@ func (d *decision) rebuildWait() error {
 	return d.rebuildBlocked
 }
 
-// rebuildWaitsFor returns the text of [decision.rebuildWait], or "".
+// rebuildWaitsFor says why the pending rebuild hasn't started although it is due, or returns "".
 func (d *decision) rebuildWaitsFor() string {
 	if err := d.rebuildWait(); err != nil {
 		return err.Error()

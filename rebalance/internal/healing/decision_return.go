@@ -17,11 +17,10 @@ import (
 
 // This file decides when a node gets its vbuckets back. There are two ways:
 //
-//   - A return is for a node that was failed over automatically. The node is added back, and a
-//     rebalance gives it its share of the vbuckets again.
-//   - A failback is for a node that is still in its chains, but has lost actives to their replicas.
-//     Either its engine has restarted before it was failed over, and the janitor has promoted
-//     replicas that were ahead. Or a handover has ended without a failover.
+//   - A [returnStep] adds back a node that was failed over automatically, and rebalances.
+//   - A [failbackStep] moves actives back to a node that now has their replicas. The node may have
+//     lost writes in a crash, so that the janitor promoted other copies. Or its actives were moved
+//     away for a planned stop, but it was never failed over.
 
 // addsBack reports whether nodes are added back automatically.
 func addsBack(s cluster.AutoFailoverSettings) bool {
@@ -36,8 +35,8 @@ func (n node) isHealthy() bool {
 }
 
 // fitAt returns when a node will have been healthy for long enough to get its vbuckets back, or the
-// zero time if it is unhealthy. The required time doubles with each of the node's previous
-// failovers or crashes, whose number is the second argument.
+// zero time if it is unhealthy. The second argument counts the node's previous failovers or
+// crashes. Each of them doubles the required time.
 func (f *facts) fitAt(name string, earlier int) time.Time {
 	if since, isHealthy := f.HealthySince[name]; isHealthy {
 		return since.Add(doubled(f.Settings.AddBackAfter.Duration(), earlier, 24*time.Hour))
@@ -45,7 +44,8 @@ func (f *facts) fitAt(name string, earlier int) time.Time {
 	return time.Time{}
 }
 
-// plannedReturn is the status of a pending return, and its running or next step, if any.
+// plannedReturn is the status of a failed-over node that is to be added back automatically, with
+// the running or next [step] towards that, if any.
 type plannedReturn struct {
 	cluster.Return
 	step *step
@@ -80,9 +80,9 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	case n.State != cluster.NodeUp, n.isStopping():
 		err = nil
 	case n.Problem == cluster.NodeNotPersisting && d.State != cluster.FailingOver && len(catalog.InChains(d.Buckets, []string{p.Node})) > 0:
-		// The node isn't writing to its disk, and is still in some buckets. Its latest changes to
-		// those buckets are only in memory, so a restart would lose them. An operator therefore has
-		// to move those buckets' vbuckets away first.
+		// The node isn't writing to its disk, and some maps still list it. Restarting it to cure
+		// the problem would lose its latest changes, which are only in memory. So an operator has
+		// to move its vbuckets away first.
 		r.Manual, err = true, errors.New(n.Reason)
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))
@@ -100,12 +100,11 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	return r
 }
 
-// returnOf builds the next step that gives a failed-over node its vbuckets back. The second
-// argument lists buckets to skip, because an earlier attempt failed in them. The result is nil if
-// only those buckets are left.
+// returnOf builds the next [step] that gives a failed-over node its vbuckets back. The second
+// argument lists buckets to leave out, because an earlier attempt failed in them. The result is nil
+// if only those buckets are left.
 //
-// The node may still be part of some buckets, because its failover skipped them. These come last,
-// since they only need a rebalance if replicas were promoted when the node restarted.
+// Buckets from which the node was never removed come last, because they may have nothing to move.
 func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	buckets := namesOf(except(free, p.Without))
@@ -117,9 +116,9 @@ func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 			buckets = append(buckets, doc.Name)
 		}
 	}
-	// Include any other healthy nodes that have been added back, but not yet rebalanced in. Their
-	// old copies may have changes that the actives lack. A rebalance refuses to run while an active
-	// member has such copies, unless it is allowed to discard them.
+	// The step also covers any other healthy nodes that have been added back, but not yet
+	// rebalanced in. That allows its rebalance to discard their diverged copies. Otherwise such
+	// copies would make the rebalance refuse to run.
 	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
 	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)
 	return &step{kind: returnStep, nodes: nodes, order: f.returnOrder(nodes, buckets), interrupts: interrupts}
@@ -143,13 +142,12 @@ func (f *facts) lacksReplicas(buckets []string) bool {
 	return slices.ContainsFunc(named(f.Buckets, buckets), planner.LacksReplicas)
 }
 
-// abandonsReturn reports whether to cancel the adding back of a node (a [returnStep]) that hasn't
-// started its rebalance yet. Such a step is still saving the changes that only this node has, and
-// meanwhile blocks both failovers and the janitor. So it is cancelled in three cases:
+// abandonsReturn reports whether to cancel a [returnStep] that hasn't started its rebalance yet. At
+// that stage, the step may block failovers and the janitor while it saves the node's diverged
+// changes.
 //
-//   - Another node has become unhealthy.
-//   - A maintenance window has opened.
-//   - It is holding up a node that is about to stop.
+// The step gives way if another node has become unhealthy or is about to stop. It is also cancelled
+// if a maintenance window has opened.
 func (d *decision) abandonsReturn() bool {
 	s := d.memory.running[returnStep]
 	return s != nil && (d.Maintenance || d.stopsHealing ||
@@ -164,9 +162,9 @@ func (f *facts) rejoinObstacle(p catalog.PendingReturn, doc store.BucketDoc) err
 	return cmp.Or(f.damageIn(p, doc), f.bucketObstacle(doc))
 }
 
-// returnOrder describes the rebalance that gives the given nodes their vbuckets of the given
-// buckets back. The rebalance may discard a node's old copies that have diverged from the actives,
-// but only in the buckets that the node is rejoining.
+// returnOrder describes the rebalance that moves vbuckets back to the given nodes, in the given
+// buckets. The rebalance may discard a node's old copies that have diverged from the actives, but
+// only in the buckets that the node is rejoining.
 func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 	order := rebalancer.Return.Order("to restore the placement", buckets)
 	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
@@ -181,19 +179,18 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 	return order
 }
 
-// isObsolete reports whether a failback, the stored plan to move a node's actives back to it, can
-// be dropped. That is the case if it is no longer wanted, or has nothing left to move.
+// isObsolete reports whether a [catalog.Failback] can be dropped, because it is no longer wanted or
+// has nothing left to move back.
 //
-// A node that is about to stop is an exception to the latter. Its failback is stored before its
-// actives move away, so it must be kept although there is nothing to move back yet.
+// While a node is preparing to stop, its actives may not have moved away yet. Its failback is
+// therefore kept even if there is nothing to move back.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
 		(!f.member(p.Node).isStopping() && !mayOwe(docs[0], p))
 }
 
-// mayOwe reports whether any of the actives that a failback is to move back to its node may still
-// be elsewhere.
+// mayOwe reports whether a [catalog.Failback] may still have actives to move back.
 //
 // Usually the map shows that. But a vbucket with an unfinished move counts too. If the move was
 // interrupted after its takeover, the map won't show the new active until the next repair.

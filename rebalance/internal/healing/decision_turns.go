@@ -17,32 +17,30 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file decides when a handover may begin: which node has the turn, and what a certain or
-// advisory stop waits for. "Clean stops" in the package documentation explains the terms, and the
-// sections after it have the rules.
+// This file decides when a node that is about to stop its engine may begin to hand over its
+// vbuckets. "Clean stops" in the package documentation explains the terms, and the sections after
+// it have the rules.
 
 const (
-	// ampleTime is enough time for a stopping node to hand over its vbuckets, so it never sets
-	// aside more. If its deadline is further away, it can spend the extra time waiting for the
-	// cluster to recover from earlier problems.
+	// ampleTime is enough time for a stopping node to hand over its vbuckets. If its request to
+	// stop allows more time than this, the node can spend the excess waiting for the cluster to
+	// recover from earlier problems.
 	ampleTime = 2 * time.Minute
 	// slowestBoot limits how long a stopping node waits for another machine to come back from a
-	// planned reboot. It counts from when that machine handed over its vbuckets. The wait ends
-	// sooner if the stopping node's own deadline is only [ampleTime] away.
+	// planned reboot, so that the two aren't down together. It counts from when that machine handed
+	// over its vbuckets. The wait never uses up the node's last [ampleTime].
 	slowestBoot = 15 * time.Minute
-	// givenUpExpiry is how long a node's request to stop still counts after it has ended, if the
-	// engine isn't expected to stop, for example because permission was refused. The caller may
-	// stop the engine in spite of that answer, but the engine will then have stopped within this
-	// time.
+	// givenUpExpiry is how long the leader remembers a request to stop an engine after the request
+	// has ended unsuccessfully, for example with a refusal. Someone may stop the engine anyway, and
+	// this time is enough for that to show.
 	givenUpExpiry = 5 * time.Second
 )
 
-// isMarked reports whether a node's agent has reported a request to stop the engine that is still
-// valid. The leader applies the expiry itself, because an agent that has become unresponsive can't
-// withdraw its request.
+// isMarked reports whether a node's agent has reported a [handover.Stop] that is still valid. The
+// leader checks the age itself, because an unresponsive agent can't withdraw a request.
 //
-// A request stays valid for a while after its deadline: for [handover.Expiry] if the engine is
-// expected to stop, and otherwise for [givenUpExpiry].
+// A request stays valid for [handover.Expiry] after its Deadline if the stop is going ahead. If it
+// isn't, for example because it was refused, [givenUpExpiry] applies instead.
 func (f *facts) isMarked(n node) bool {
 	isStopExpected := n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero()
 	if isStopExpected {
@@ -51,20 +49,20 @@ func (f *facts) isMarked(n node) bool {
 	return f.timeLeft(n) >= -givenUpExpiry
 }
 
-// hasTurn reports whether a node that has asked for permission to stop must be treated as stopping,
-// rather than as just waiting in line. That is true in two cases:
+// hasTurn reports whether a node that has asked for permission to stop its engine is past the stage
+// of waiting in line. That is true in two cases:
 //
-//   - The previous decision let the node go ahead.
-//   - The store recorded the node as stopping within the last [handover.Expiry]. The node has then
-//     made an earlier request, and the program that made it may be stopping the engine right now.
+//   - The previous [decision] let the node go ahead.
+//   - The store recorded the node as stopping within the last [handover.Expiry]. The sender of an
+//     earlier request may be stopping the engine right now.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
 	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
 	return slices.Contains(last.turns, name) || hasRecentStop
 }
 
-// handoverRefusal returns why a node can't hand over at all, or nil. These reasons are unlikely to
-// pass soon, so the stop doesn't wait for them.
+// handoverRefusal returns why a stopping node's vbuckets can't be moved away at all, or nil. These
+// reasons are unlikely to go away soon, so the node isn't kept waiting.
 func (f *facts) handoverRefusal(n node) error {
 	old := f.names(func(n node) bool { return n.HasOldAgent })
 	isKnownNotUp := !n.up() && !n.isUnchecked()
@@ -81,8 +79,9 @@ func (f *facts) handoverRefusal(n node) error {
 	return nil
 }
 
-// blockage returns why a handover can't begin yet, or nil. These obstacles may go away, so the stop
-// waits for as long as it can. If an obstacle is still there after that, the stop is declined.
+// blockage returns a temporary reason why a stopping node's vbuckets can't be moved away yet, or
+// nil. The node waits for as long as its request allows, and keeps its vbuckets if the reason
+// persists.
 func (d *decision) blockage(n node) error {
 	ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry)
 	isOperatorsRun := run.Resumes()
@@ -118,8 +117,8 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
 		isStillStopping := hasBegun && !other.hasRestarted()
-		// If n has recently been recorded as stopping too, both nodes have begun. Don't make n wait
-		// then, or the two would wait for each other.
+		// InRestartWindow means that the store has recently recorded n as stopping. In that case n
+		// doesn't wait for another node that is stopping too, or each would wait for the other.
 		hasBegunFirst := isStillStopping && !n.InRestartWindow
 		isAhead := slices.Contains(d.turns, other.Name) || hasBegunFirst
 		if other.Name != n.Name && isAhead {
@@ -129,18 +128,18 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	return names
 }
 
-// hasReached reports whether a node is stopping, and the phase of its stop satisfies the predicate.
-// It is also true if this decision sends the node its final answer, because the phase doesn't
-// reflect that yet.
+// hasReached reports whether a node is stopping, and its [stopPhase] satisfies the predicate. A
+// node that d is about to send a [release] has reached the end, although its phase doesn't show
+// that yet, so it always counts.
 func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
 	return n.isStopping() && progress != nil && (isReached(progress.phase) || isReleased)
 }
 
-// recovery returns what the cluster is still recovering from, or nil. A handover is possible during
-// a recovery, but is safer or more complete afterwards. So the stop of n waits while it can spare
-// the time, and then hands over what it can.
+// recovery returns an error if the cluster is still recovering from an earlier problem. Moving n's
+// vbuckets away is possible meanwhile, but is safer or more complete afterwards. So n waits for as
+// long as [facts.canSpareTime] allows.
 func (d *decision) recovery(n node) error {
 	docs := named(d.Buckets, d.bucketsOf(n.Name))
 	unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name)
@@ -167,8 +166,8 @@ func (d *decision) recovery(n node) error {
 	return nil
 }
 
-// bootingNodes returns the nodes that have handed over less than [slowestBoot] ago, and that are
-// expected to return without an operator's help.
+// bootingNodes returns the nodes that are presumably rebooting: they were failed over for a planned
+// stop less than [slowestBoot] ago, and are expected back without an operator's help.
 func (d *decision) bootingNodes() (names []string) {
 	for _, r := range d.returns {
 		pending := d.Return(r.Node)
@@ -183,8 +182,8 @@ func (d *decision) bootingNodes() (names []string) {
 // isReturnUnderWay reports whether a failed-over node is being added back and given its vbuckets,
 // or is about to be.
 //
-// While the facts may be about to change (d.Unsettled), it returns true if any node is expected
-// back at all, because that node's progress may not have reached the store yet.
+// While d.Unsettled is set, the stored state may be out of date. To be safe, any node that is
+// expected back then counts.
 func (d *decision) isReturnUnderWay() bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
 		n := d.member(r.Node)
@@ -194,17 +193,13 @@ func (d *decision) isReturnUnderWay() bool {
 	})
 }
 
-// restartUnderWay returns an error if a rolling restart may be working on a node right now. That
-// lasts from the node's graceful failover to the end of the rebalance that brings it back. Between
-// two nodes, a planned stop needn't wait, because the rolling restart waits for all announced stops
-// before it continues.
+// restartUnderWay returns an error if a rolling restart may be working on a node right now, that
+// is, between the node's graceful failover and the end of the rebalance that brings it back. At
+// other times another node can safely stop, because the rolling restart waits for it.
 //
-// The stored record of the rolling restart isn't enough evidence, because it remains after an
-// interruption. Nor are missing replicas, which can have other causes. So besides the record, one
-// of these must hold:
-//
-//   - A rebalance is running.
-//   - A bucket lacks replicas, and a node is absent from its map.
+// The stored record of a rolling restart remains after an interruption, so it isn't enough for an
+// error. In addition, a rebalance must be running, or a bucket must lack replicas while a node is
+// absent from its map.
 func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if !f.Restarting {
 		return nil
@@ -212,8 +207,8 @@ func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if f.Run.Resumes() {
 		return errors.New("a rolling restart is unfinished, and a rebalance is running")
 	}
-	// Look for a node that the rolling restart may have taken out of the map. A node that will be
-	// added back automatically can't be one: the manager failed it over, not the rolling restart.
+	// Look for a node that the rolling restart may have taken out of the map. Skip the nodes that
+	// will be added back automatically, because the manager itself has failed those over.
 	candidates := slices.DeleteFunc(lists.Union(f.names(node.up), f.FailedOver), f.Expects)
 	for _, doc := range docs {
 		if out := lists.Exclude(candidates, doc.Map.Nodes()...); len(out) > 0 && planner.LacksReplicas(doc) {
@@ -230,15 +225,15 @@ func (d *decision) getsReplicas(doc store.BucketDoc) bool {
 	return planner.LacksReplicas(doc) && (isBusy || mayReturn || isRebuildPending)
 }
 
-// canSpareTime reports whether a stopping node can afford to keep waiting: it has more time left
-// than it reserves for its own handover. It reserves half of the time between its first request to
-// stop and its deadline, but no more than [ampleTime].
+// canSpareTime reports whether a stopping node can afford to wait any longer before it hands over
+// its vbuckets. It can if the time until its deadline exceeds either the time that it has already
+// waited, or [ampleTime].
 func (f *facts) canSpareTime(n node, progress *stopProgress) bool {
 	return f.timeLeft(n) > min(f.At.Sub(progress.seenAt), ampleTime)
 }
 
-// hasMoved reports whether a handover has taken anything from a node: it has failed the node over,
-// or has moved at least one of the node's actives.
+// hasMoved reports whether the preparations for a node's planned stop have had an effect: the node
+// has been failed over, or at least one of its actives has moved away.
 func (f *facts) hasMoved(name string) bool {
 	hasLeft := f.Return(name).Planned && slices.Contains(f.FailedOver, name)
 	if hasLeft {
