@@ -15,13 +15,15 @@ import (
 // shows their streams again. The manager relies on that count too, before it moves actives off a
 // stopping node or back. A failover doesn't, because it makes its own poll.
 
-// interruption is the state of a node whose streams may have ended. The zero value means that there
-// was no interruption, or that all streams are back.
+// interruption tracks the recovery of a node's incoming DCP streams after an event that may have
+// ended them, such as a restart of the node's agent. The zero value means that no recovery is
+// pending.
 type interruption struct {
-	// at is when the streams may have ended. Polls from before that time prove nothing.
+	// at is when the node's incoming streams may have ended. An earlier poll can't show that they
+	// have been reopened.
 	at time.Time
-	// streams has the producer of each live stream into the node, by vbucket, as of the latest poll
-	// after the interruption. It is nil until there has been such a poll.
+	// streams maps each vbucket to the producer of its live stream into the node. It is nil until
+	// the node has answered a poll that was sent after its streams may have ended.
 	streams map[uint16]string
 }
 

@@ -30,15 +30,15 @@ const (
 	// as if it hung.
 	maxLag = 3 * time.Second
 	// maxProofAge is how far behind a replica may be when its active is lost, and still count as in
-	// sync. The replica must be known to have every change, except those of the last maxProofAge
-	// before the loss. The value is two poll intervals rather than one, because even a healthy
-	// replica may not have reached the seqno from the active's last poll yet.
+	// sync. The time of the loss is only known to within a second, so a failover loses at most
+	// maxProofAge + 1 s = 5 s of non-durable writes.
 	//
-	// The time of the loss is only known to within a second. So a failover loses at most 4 s + 1 s
-	// = 5 s of non-durable writes.
+	// A replica's progress is measured against the seqnos that polls saw on its active. Even a
+	// healthy replica may not have reached the latest of these yet, so the limit is two poll
+	// intervals.
 	maxProofAge = 2 * WatchInterval
-	// snapshotSpacing is the minimum time between two polls whose results are both kept as a
-	// [snapshot]. It bounds the number of snapshots when polls follow each other closely.
+	// snapshotSpacing is the minimum interval between the poll results that the tracker retains for
+	// a node. It limits their number when polls follow each other closely.
 	snapshotSpacing = 500 * time.Millisecond
 )
 
@@ -57,8 +57,8 @@ func (s snapshot) aheadOf(vb uint16, replica workercmd.Copy) bool {
 	return s.copies[vb].State == mcbp.VBucketActive && replica.Complete < s.copies[vb].HighSeqno
 }
 
-// latest returns a node's newest snapshot, which is from the last poll at which the node admitted
-// clients. It returns the zero value if there is none.
+// latest returns the state of a node's copies from the last poll that found the node serving
+// clients. It returns the zero value if there is no such poll.
 func (t *Tracker) latest(name string) snapshot {
 	if snapshots := t.node(name).snapshots; len(snapshots) > 0 {
 		return snapshots[len(snapshots)-1]
@@ -85,8 +85,8 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
-// WasEmpty reports whether an active was still empty at most [maxProofAge] before it last served
-// clients. If so, any documents that it had were written in its last few seconds.
+// WasEmpty reports whether a poll found an active empty during its last [maxProofAge] of serving
+// clients. If so, the active can only have had documents from those few seconds.
 func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 	n := t.node(active)
 	return slices.ContainsFunc(n.snapshots, func(s snapshot) bool {
@@ -96,20 +96,19 @@ func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 
 // Admitted records that a restarted node has begun to serve clients, at the time given by now.
 func (t *Tracker) Admitted(name string, now time.Time) {
-	// A replica lags if it is behind the seqnos that earlier polls saw on its active. Clients have
-	// written nothing since the restart, so start afresh with an empty set of seqnos, which no
-	// replica can be behind.
+	// Discard the seqnos from before the node restarted, so that its replicas aren't judged by
+	// them. Clients have written nothing since the restart, so no replica can lag yet.
 	t.node(name).snapshots = []snapshot{{at: now}}
 	t.ForgetRefusal(name)
 }
 
-// LastHeard records when a node last sent something before it went down. Pass the zero time if that
-// is unknown. The node may have accepted writes until then, so the replicas of its actives only
-// count as in sync if they kept up until that time.
+// LastHeard tells the tracker when a node last showed a sign of life before it went down. Pass the
+// zero time if that is unknown.
 //
-// LastHeard does nothing if the node hasn't been opened to clients since it last loaded the bucket,
-// because it then accepted no writes.
+// The node may have accepted writes until that time. So a replica that streamed from the node must
+// have kept up until then to count as in sync.
 func (t *Tracker) LastHeard(name string, at time.Time) {
+	// A node has accepted no writes if client traffic has been disabled since it loaded the bucket.
 	if n := t.node(name); !t.wasNeverAdmitted(name) {
 		n.serving = later(n.serving, at)
 	}
@@ -164,10 +163,11 @@ func (t *Tracker) noteSilence(p *poll) (changed bool) {
 	return !maps.Equal(before, t.silent)
 }
 
-// silence returns how long the node that gave an answer has heard nothing from a producer. Agents
-// of earlier releases only report that time in minutes, rounded up. For them, the result is the
-// shortest time that fits their report.
+// silence returns how long a node has heard nothing from a producer, according to the node's reply
+// to a poll.
 func silence(answer workercmd.Copies, producer string) time.Duration {
+	// Older agents only report Heard, which is rounded up to whole minutes. Use the shortest time
+	// that fits.
 	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 
@@ -197,9 +197,8 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
-		// Neither the replica nor its active has answered, so postpone the judgement. When the
-		// replica answers again, it may turn out to have kept up. If the active resumes serving
-		// clients first, the check at the top of this function applies instead.
+		// Neither the replica nor its active has answered. Don't mark the replica as lagging yet,
+		// because a later poll may show that it has kept up.
 		return false
 	case lastState == mcbp.VBucketDead:
 		return false // a dead copy took no writes that the replica could have missed
@@ -209,9 +208,9 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 		// takeover transfers every change, so the copy lacks nothing.
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
-		// The active has restarted without losing anything, so the replica can be compared with it
-		// directly. There is no sign of lag: the replica either has all the active's changes, or
-		// hasn't answered.
+		// The active has restarted without losing anything, so its seqno shows what the replica
+		// should have. If the replica has answered, it has reached that seqno. If not, a later poll
+		// can compare the two.
 		return false
 	}
 	lost, judged := t.lostAt(p.At, c)
@@ -243,30 +242,26 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when a replica's active stopped serving clients.
-//
-// If this manager has never seen the active serve, lostAt uses the last time that another node's
-// agent heard from the active. The replica's own agent isn't enough for that, because its link may
-// have hung while the active kept serving. Unless a third node has reported too, lostAt assumes
-// that the active has served until now.
-//
-// The second result is true if the caller can skip checking whether the replica kept up, because
-// any lag would already have been recorded. There are two such cases:
-//   - The previous manager saw the active go down while the replica was still answering, and nobody
-//     has heard from the active since.
-//   - The active's engine refused the command to let clients in, and has served none since. The
-//     replica's node must also be alive: it answered the last poll, or other nodes heard from it.
+// lostAt returns when a replica's active stopped serving clients. The second result is true if any
+// lag of the replica is already on record, so that the caller needn't check for it.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false
 	}
+	// This manager has never seen the active serve, so use the last time that another node heard
+	// from it. The replica's word alone isn't enough, because its link may have hung while the
+	// active kept serving.
 	witnessed := false
 	for l, heard := range t.heard {
 		if l.producer == c.active && l.consumer != c.active {
 			at, witnessed = later(at, heard), witnessed || l.consumer != c.Node
 		}
 	}
+	// If the previous manager saw the active go down for good while the replica was up, that
+	// manager has already checked the replica for lag.
 	judged = t.node(c.active).goneAtHandover && !t.node(c.Node).goneAtHandover && at.Sub(t.handover) <= maxLag
+	// An active that has refused to enable client traffic has taken no writes for a live replica to
+	// miss.
 	judged = judged || (t.isShutSinceRefusal(c.active) && !t.silent[c.Node])
 	if !witnessed {
 		at = now

@@ -19,14 +19,8 @@ import (
 // are the members of the chain that would remain. The caller has to fill in the result's list of
 // vbuckets.
 //
-// Nothing can be lost if both of these hold:
-//   - At least one survivor is in sync.
-//   - No durable write can have reached a majority without reaching a survivor that still has it.
-//
-// To check the second condition, Lacks takes the copies that the active may count towards a durable
-// write. Those that don't survive, or may have lost writes that they confirmed, must not form a
-// majority. Being in sync isn't enough, because the nodes that seem lost may merely be cut off.
-// They may have acknowledged durable writes since the survivors were last known to be up to date.
+// A failover loses nothing if at least one survivor is in sync, and every acknowledged durable
+// write is certain to be on a survivor.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -38,6 +32,8 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 		}
 		loss.Since = later(loss.Since, completeUntil)
 	}
+	// An in-sync survivor isn't enough. The nodes that seem lost may merely be cut off, and if they
+	// are a majority, they may have acknowledged further durable writes.
 	if loss.InSync && !Majority(others, len(chain)) {
 		return nil
 	}
@@ -52,12 +48,10 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	return loss
 }
 
-// otherVoters counts the copies that may have confirmed a vbucket's durable writes, but that can't
-// be relied on after a failover. A copy can be relied on if it survives, and hasn't lost any write
-// that it confirmed.
+// otherVoters counts the copies that could take a durable write with them in a failover. These are
+// the copies from [Tracker.voters] that are not among the survivors, or that may have lost data.
 //
-// The second result is as for [Tracker.voters]: the copies that have left the chain, but may still
-// count towards durable writes.
+// It also returns the list of former chain members from [Tracker.voters], unchanged.
 func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
 	count, departed = t.voters(vb, chain)
 	for _, node := range survivors {
@@ -68,27 +62,19 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 	return count, departed
 }
 
-// ReplicasSuffice reports whether copies outside a chain can be ignored if its active is lost,
-// because they can't have any change that the replicas lack.
-//
-// That is true if the replicas lack nothing. It is also true if they may lag, but no outside copy
-// can be ahead of them, which requires all of the following:
-//   - No copy that has left the chain still counts towards durable writes.
-//   - The chain has enough members for durable writes.
-//   - The active can't form a majority using only replicas that may have lost writes they
-//     confirmed.
+// ReplicasSuffice reports whether a failover of a chain's active can ignore the copies outside the
+// chain. That is so if the replicas lack nothing, or if they may lag but no outside copy can be
+// ahead of them.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
+	// If every majority includes an intact replica, and no former member of the chain counts
+	// towards it, the replicas have every durable write between them.
 	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
 	return onlyBehind || t.Lacks(vb, chain, chain.Replicas()) == nil
 }
 
 // WithoutNodes returns the losses that are possible if the given nodes are failed over. It leaves
 // out the vbuckets that would have no copy left, which the caller has to report as lost.
-//
-// A remaining copy on a node that is down gets the benefit of the doubt. If it may have confirmed
-// durable writes, it may have every change, so WithoutNodes doesn't report what the vbucket's other
-// remaining copies lack.
 func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -97,6 +83,8 @@ func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node st
 		}
 		var loss *cluster.PossibleLoss
 		activeStays := survivors[0] == chain.Active() && t.inSync(Key{vb, chain.Active()})
+		// A survivor that is down may have the changes that the others lack. So don't report those
+		// changes as lost, unless that survivor was out of the topology.
 		if !activeStays && all(survivors, func(node string) bool { return up(node) || t.gaps[Key{vb, node}].Excluded }) {
 			candidates := lists.Keep(survivors, up)
 			if len(candidates) == 0 {
@@ -148,17 +136,19 @@ func (t *Tracker) Decided(
 	t.noteUnwatchedBuild(vb, before, after, answers[active.Node].Copies[vb].HighSeqno)
 	if !t.inSync(active) {
 		t.closeGap(active)
-		// The new active wasn't in sync, so a replica that was dropped from the topology earlier
-		// may have confirmed writes that the new active lacks. Count such replicas towards durable
-		// writes again.
+		// Leaving a replica out of the topology was safe because the in-sync copies had all of its
+		// durable writes. The new active wasn't one of those copies, so later failovers must take
+		// such replicas into account again.
 		t.Reinstate(vb, [][]string{after})
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	// If the chain changes, mark each replica that is behind the new active as out of sync, until
-	// it has caught up. Copies that have left the chain may have confirmed writes that such a
-	// replica lacks. This release tracks those copies, but a manager of an older release may take
-	// over, and it only understands the out-of-sync mark.
+	// If the chain changes, mark each replica that is behind the new active as out of sync. Such a
+	// replica may lack durable writes that reached a majority with the help of a former chain
+	// member.
+	//
+	// The mark is for the benefit of older releases, which may manage the bucket next, and don't
+	// track former members.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -173,41 +163,40 @@ func (t *Tracker) Decided(
 // once a majority has them. But if its topology loses the majority before then, engine 8.0.1 may
 // abort the inherited writes, instead of only the writes that its own clients are waiting for.
 
-// inheritance describes the durable writes that a copy may have received, but not seen committed,
-// before it became active. The new active has to commit them itself.
+// inheritance describes the durable writes that were still uncommitted on a copy when it became
+// active. The new active has to commit them, because the old active may already have acknowledged
+// them to clients.
 //
-// Seqno is the highest seqno that such a write can have. Since is the earliest time at which the
-// old active may have acknowledged one of them, or zero if that is unknown.
+// Seqno is the highest seqno that such a write can have. Since is the start time to report if the
+// writes are lost, or zero if it is unknown.
 type inheritance struct {
 	Seqno uint64    `json:"seqno"`
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Endangered returns the loss that a failover could cause by making an active abort acknowledged
-// writes, or nil if there is no such danger. The argument survivors lists the members of the chain
-// that would remain.
+// Endangered returns the possible loss if a failover leaves a vbucket's active without a majority,
+// or nil if that risks nothing. The survivors are the members of the chain that would remain.
 //
-// The danger concerns durable writes that the active received before it became active, and has yet
-// to commit: see [inheritance]. If the active survives, but the survivors are no majority of the
-// chain, the engine may abort those writes.
+// A recently promoted active may still have to commit durable writes that its predecessor has
+// already acknowledged: see [inheritance]. If the active loses its majority first, the engine may
+// abort those writes.
 func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		// The engine only aborts the writes left over from the previous active at the moment when
-		// its topology loses the majority. This topology has no majority to begin with. No client's
-		// durable write can be pending under it either, so the engine has no reason to abort
-		// anything.
+		// The engine aborts pending durable writes when a change of topology takes the majority
+		// away. The active's current topology already lacks a majority, so the failover can't
+		// trigger that.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records that a promoted or restarted active may hold durable writes that it has yet to
-// commit: see [inheritance]. It takes the node that was active before, and the new active's reply
-// to the latest poll. It does nothing if the copy already serves clients as the active.
+// inherit records an [inheritance] for a promoted or restarted active, so that [Tracker.Endangered]
+// can protect the active's uncommitted durable writes from a further failover. The reply must be
+// from the new active's node.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
 	if (answer.Admits && active.State == mcbp.VBucketActive) || active.LastDurable() == 0 {
@@ -241,21 +230,19 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 }
 
 // hasConfirmed reports whether a replica has confirmed all durable writes up to the given seqno,
-// which must not exceed its active's prepared seqno. Either of these proves it:
-//   - The replica's prepared seqno has reached the given seqno.
-//   - The replica has complete snapshots on disk up to the given seqno, so it has confirmed every
-//     durable write in them.
-//
-// The first test alone isn't enough. After a backfill, an engine raises a copy's prepared seqno to
-// the end of that backfill, even if there is no durable write there. If that happened on the
-// active, the replica's prepared seqno stays lower until the next durable write.
+// which must not exceed its active's prepared seqno.
 func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
+	// Complete snapshots on disk are proof too. After a backfill, the active's prepared seqno is
+	// the end of that backfill, even if there is no durable write there. The replica's prepared
+	// seqno then stays lower until the next durable write.
 	return replica.HighPrepared >= seqno || (replica.Complete >= seqno && replica.Persisted >= replica.Complete)
 }
 
 // SoleSuccessor returns the node to which an unfinished rebalance is moving the active of vb, if
-// the new chain has no replica slots. Otherwise it returns [vbmap.Undefined]. Such a node is
-// special, because it acknowledges writes on its own as soon as it has taken over.
+// the new chain has no replica slots. Otherwise it returns [vbmap.Undefined].
+//
+// Such a node can acknowledge writes on its own before the map names it. So losing the node may
+// lose data, although it isn't in the vbucket's chain.
 func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	if doc.Target == nil || len(doc.Target[vb]) != 1 || doc.Target[vb].Active() == doc.Map[vb].Active() {
 		return vbmap.Undefined
@@ -263,13 +250,12 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	return doc.Target[vb].Active()
 }
 
-// TakenOver returns the losses that are possible because a rebalance was moving actives without
-// replicas to one of the failed-over nodes: see [SoleSuccessor]. A move switches the active before
-// it updates the map. So that node may already have acknowledged writes that no copy in the stored
-// chain has.
+// TakenOver returns the losses that are possible if one of the failed-over nodes is a vbucket's
+// [SoleSuccessor]. A move switches the active before it updates the map, so that node may have
+// acknowledged writes that no copy in the stored chain has.
 //
-// Nothing is lost if the old active survives and still serves clients, because the takeover can't
-// have happened then. The callback reports whether a copy serves clients.
+// The callback reports whether a copy serves clients. If the old active survives and still does so,
+// the switch hasn't happened, and nothing is lost.
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -302,18 +288,17 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 
 // The history of losses has at most maxLosses entries, and an entry expires after lossRetention.
 //
-// Entries for vbuckets that were recreated empty never expire, and are the last to be dropped from
-// a full history. This protects the backups of those vbuckets, which are only kept while the entry
-// exists. Normally the entry stays until an operator acknowledges it.
+// The exception is an entry for vbuckets that were recreated empty, because their backups are only
+// kept while the entry exists. Such an entry stays until an operator acknowledges it, and is the
+// last to be dropped from a full history.
 const (
 	maxLosses     = 16
 	lossRetention = 7 * 24 * time.Hour
 )
 
-// Lose adds a vbucket's possible loss to the history of losses. If the new loss reaches at least as
-// far back in time as an earlier entry, it supersedes that entry, and the vbucket is removed from
-// it.
+// Lose adds a vbucket's possible loss to the history of losses.
 func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
+	// Remove the vbucket from earlier entries whose period the new loss covers.
 	for i, before := range t.losses {
 		if !loss.Since.After(before.Since) && (loss.Emptied || !before.Emptied) {
 			t.losses[i].VBuckets = slices.DeleteFunc(before.VBuckets, func(known uint16) bool { return known == vb })
@@ -383,8 +368,8 @@ func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 
 // reportableLosses returns the recorded losses that haven't expired.
 //
-// [Tracker.Recreating] records in advance that a vbucket is recreated empty. Until that vbucket has
-// an active again, the recreation hasn't happened, so the result leaves it out.
+// It omits the vbuckets that are about to be recreated empty, but have no active yet.
+// [Tracker.Recreating] records their loss before it happens.
 func (t *Tracker) reportableLosses(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
 	losses := cloneLosses(t.losses)
 	for i, loss := range losses {
@@ -402,7 +387,8 @@ func unexpired(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleL
 	})
 }
 
-// AcknowledgeLosses clears the history, and returns it.
+// AcknowledgeLosses clears the history of possible data losses, and returns the entries that it
+// had.
 func (t *Tracker) AcknowledgeLosses() (losses []cluster.PossibleLoss) {
 	losses = t.losses
 	t.losses = nil

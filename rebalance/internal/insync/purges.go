@@ -26,35 +26,34 @@ import (
 // purge is what the tracker knows about the purged tombstones of a vbucket. The zero value means
 // that it knows nothing.
 type purge struct {
-	// seqno is the highest recorded purge seqno of any active from which one of the vbucket's
-	// copies was built or has caught up.
+	// seqno bounds the tombstones that the vbucket's copies may lack. Whenever a copy is built or
+	// catches up, seqno is raised to the purge seqno of that copy's active.
 	seqno uint64
-	// known is true if no copy of the vbucket was built from a copy whose purge seqno was higher
-	// than the one recorded here. If it is false, the recorded seqno is only a lower bound.
+	// known means that no copy lacks a tombstone above seqno because of a purge on its source. If
+	// known is false, the true limit may be higher than seqno.
 	known bool
 }
 
 // ResumesFrom returns the lowest seqno from which a copy can resume its stream without missing a
 // deletion. That is the vbucket's purge seqno, because tombstones up to that seqno may be gone.
 //
-// If only a lower bound for the purge seqno is known, there are two cases:
-//   - A copy outside the chain can't resume at all, so the result is [math.MaxUint64].
-//   - A member of the chain may resume from that lower bound, because a move waits until the
-//     members have caught up.
+// If the purge seqno is unknown, a copy outside the chain can't resume at all, and the result is
+// [math.MaxUint64].
 func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
+	// For a member of the chain, a lower bound of the purge seqno is enough, because the moves that
+	// build new copies wait until the members have caught up.
 	if p := t.purges[key.VB]; p.known || chain.Contains(key.Node) {
 		return p.seqno
 	}
 	return math.MaxUint64
 }
 
-// Sources returns the actives whose purge seqnos the caller must read before it evaluates a poll.
-// The result lists their vbuckets by node. Pass the purge seqnos to [Tracker.Purged], and then
-// evaluate the poll.
+// Sources returns, by node, the active vbuckets from which a replica has just caught up, according
+// to a poll. Before evaluating the poll, the caller must read the purge seqnos of these actives,
+// and pass them to [Tracker.Purged].
 //
-// An active is listed if the poll shows that one of its replicas has just caught up. That replica
-// lacks the tombstones that the active had already purged, so the tracker has to know how far the
-// active has purged.
+// Such a replica lacks the tombstones that its active had already purged. [Tracker.ResumesFrom] has
+// to allow for that, in case the replica becomes active.
 func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	p := &poll{Poll: in}
 	sources := map[string][]uint16{}
@@ -69,13 +68,11 @@ func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	return sources
 }
 
-// Builds reports whether a move between the given chains has to fill a copy: one that is new, or
-// one that is out of sync. Such a copy never receives the tombstones that the old active has
-// already purged. So the caller must then record the old active's purge seqno with
-// [Tracker.Purged].
+// Builds reports whether a move between the given chains has to fill a copy that is new or out of
+// sync.
 //
-// Otherwise there is nothing to record. All copies of the new chain are in sync, and have received
-// every tombstone since a purge seqno was last recorded for them.
+// If so, the caller must pass the old active's purge seqno to [Tracker.Purged]. The filled copy
+// never receives the tombstones up to that seqno, and [Tracker.ResumesFrom] has to allow for that.
 func (t *Tracker) Builds(vb uint16, before, after vbmap.Chain) bool {
 	return !all(after.Members(), func(node string) bool { return before.Contains(node) && t.inSync(Key{vb, node}) })
 }
@@ -91,9 +88,9 @@ func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	}
 }
 
-// DoubtPurges marks the purge seqnos of all vbuckets as unknown. Call it if moves may have happened
-// since the tracker's record was stored. Those moves may have built copies from actives that had
-// purged more tombstones than the record says.
+// DoubtPurges marks the purge seqnos of all vbuckets as unknown, so that [Tracker.ResumesFrom] lets
+// no copy outside a chain resume its stream. Call it if the tracker may have missed some moves,
+// because the copies that they built may lack more tombstones than the tracker knows.
 func (t *Tracker) DoubtPurges() { t.Purged(slices.Collect(maps.Keys(t.purges)), nil) }
 
 func (t *Tracker) setPurge(vb uint16, p purge) {
@@ -102,15 +99,15 @@ func (t *Tracker) setPurge(vb uint16, p purge) {
 }
 
 // noteUnwatchedBuild marks a vbucket's purge seqno as unknown if its new chain relies on a copy
-// whose build the tracker didn't see finish. Such a copy was still catching up, or was built by an
-// interrupted move. The tracker only records the source's purge seqno when a build finishes, so it
-// doesn't know which tombstones that copy lacks.
+// that was still catching up, or that an interrupted move has built. The tracker has no record of
+// which tombstones such a copy lacks.
 //
-// The last argument is the new active's high seqno. If the new active is out of sync, it may have
-// lost the end of the vbucket's history, so the purge seqno is capped at that value.
+// The last argument is the new active's high seqno.
 func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high uint64) {
 	p := t.purges[vb]
 	if !t.inSync(Key{vb, after.Active()}) {
+		// The new active may have lost the end of the vbucket's history, and with it the purged
+		// part beyond its high seqno.
 		p.seqno = min(p.seqno, high)
 	}
 	if source := before.Active(); after.Active() != source {
@@ -121,8 +118,8 @@ func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high 
 }
 
 // boundPurges replaces a vbucket's unknown purge seqno with a safe upper bound, once all the
-// vbucket's copies are in sync. The bound is the seqno that all these copies have reached, because
-// no later tombstone can have been purged before they received it.
+// vbucket's copies are in sync. The bound is the seqno that every copy has reached. Tombstones
+// above that seqno are too recent to have been purged before the copies received them.
 func (t *Tracker) boundPurges(p *poll) {
 	for i, chain := range p.Map {
 		vb := uint16(i)

@@ -19,23 +19,23 @@ import (
 // A release that doesn't know a key drops it when it writes the record.
 type record struct {
 	Schema int `json:"schema"`
-	// UUID is the bucket's UUID, so that a new bucket of the same name ignores the record. It has
-	// the suffix [untracked] until clients may have written to the bucket.
+	// UUID is the bucket's UUID, so that a new bucket of the same name ignores the record. While
+	// the bucket can't have any data yet, the suffix [untracked] is appended, to make older
+	// releases ignore the record too.
 	UUID string `json:"uuid"`
 	// Noted is the time of the last poll whose results were stored.
 	Noted time.Time `json:"noted"`
-	// Epoch and VotersEpoch are both written with the value of [facts].epoch. Releases before 0.6
-	// only know Epoch, and this release only reads VotersEpoch.
+	// Epoch and VotersEpoch both hold [facts].epoch. Epoch is only written for releases before 0.6.
 	//
-	// The duplication reveals whether such an old release has rewritten the record. It drops the
-	// keys that it doesn't know, including Departed and VotersEpoch. The epoch then reads as 0, so
-	// [Tracker.CheckEpoch] assumes that copies may have left their chains without being recorded.
+	// Those releases drop VotersEpoch when they rewrite the record. So a missing VotersEpoch tells
+	// [Tracker.CheckEpoch] that such a release has managed the bucket.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 
 	Nodes map[string]nodeRecord `json:"nodes,omitempty"`
-	// Gaps has the copies that are not in sync. Departed has the voters that have left their
-	// chains; its groups only use the fields Node and VBuckets.
+	// Gaps lists the copies that are not in sync. Departed lists the copies that have left their
+	// chains, but may still count towards durable writes. An entry in Departed only uses the fields
+	// Node and VBuckets.
 	Gaps      []group                `json:"gaps,omitempty"`
 	Departed  []group                `json:"departed,omitempty"`
 	Losses    []cluster.PossibleLoss `json:"losses,omitempty"`
@@ -46,10 +46,11 @@ type record struct {
 // nodeRecord is the stored form of the facts about one node.
 type nodeRecord struct {
 	branchSummary
-	// Load is the node's last known incarnation. It is nil if release 0.6 has written the record.
+	// Load describes the bucket's last known [incarnation] on the node. It is nil in records from
+	// release 0.6.
 	Load *incarnation `json:"load,omitempty"`
-	// Unadmitted has the node's entries of [facts].unadmitted, by vbucket. It is only read if Load
-	// is set.
+	// Unadmitted holds, by vbucket, the seqno that each restarted active had on disk at startup:
+	// see [facts].unadmitted. It is ignored if Load is nil.
 	Unadmitted map[uint16]uint64 `json:"unadmitted,omitempty"`
 	// Until is the node's entry in [facts].savedUntil, and Silent its entry in [facts].silent.
 	Until  time.Time `json:"until,omitzero"`
@@ -62,20 +63,23 @@ type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
-	// Older releases drop Undecided when they rewrite the record. That is safe: Forgot remains set,
-	// so the copy is simply assumed to have lost writes.
+	// Undecided stores [Gap].Undecided. Older releases drop this field, which is safe: they keep
+	// assuming that the copy has lost writes, instead of waiting for evidence that it hasn't.
 	Undecided bool `json:"undecided,omitempty"`
-	// Excluded has the key "fenced". Early releases wrote the keys "covered" and "sealed" instead,
-	// which don't prove that a replica is out of the topology, and are ignored.
+	// Excluded means that the replicas are proved to be out of their actives' topologies. Early
+	// releases wrote the JSON fields "covered" and "sealed" instead, which prove less and are
+	// ignored.
 	Excluded bool `json:"fenced,omitempty"`
 	// VBuckets lists the vbuckets of the copies as ranges, each with its first and its last
 	// vbucket.
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
-// untracked is appended to the UUID in the record of a bucket to which no client can have written
-// yet. A release that doesn't know the suffix takes the record for that of another bucket, and
-// ignores it. Otherwise that release would conclude that the bucket's copies had gone missing.
+// untracked is appended to the UUID in the stored record while [facts].tracking is false, which
+// means that the bucket can't have any data yet.
+//
+// The suffix makes older releases ignore the record. They assume that any bucket with a record has
+// data, and would treat copies that don't exist yet as lost.
 const untracked = "/untracked"
 
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it
@@ -113,11 +117,11 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	return json.Marshal(r)
 }
 
-// NotStored records that the last record may be missing from the store, so that the next call of
-// [Tracker.TakeRecord] returns a record again.
+// NotStored tells the tracker that the result of [Tracker.TakeRecord] may not have reached the
+// store, so that the next call returns a record again.
 //
-// The tracker needn't be rolled back. It is in the same state as if the write had succeeded and the
-// next action had failed, which it has to allow for anyway.
+// The tracker needn't be rolled back. It records each action in advance, so it already allows for
+// actions that never happen.
 func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {

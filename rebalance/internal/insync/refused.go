@@ -7,13 +7,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// If an engine can't write to its disk during a bucket's warm-up, it refuses the command to admit
-// clients. It keeps refusing for the whole incarnation, even once the disk has room again. This
-// package then says that the incarnation has refused admission.
+// If an engine can't write to its disk during a bucket's warm-up, it refuses the command to enable
+// client traffic. It keeps refusing until it loads the bucket again, even once the disk has room.
+// This file tracks such refusals.
 //
-// Such an incarnation has acknowledged no write, and has had no stream. So the replicas of its
-// actives miss nothing, however long the incarnation runs, and ending the incarnation loses
-// nothing.
+// A refusing engine has acknowledged no write and has had no stream since it loaded the bucket. So
+// the replicas of its actives miss nothing, and unloading the bucket loses nothing.
 
 // AdmissionRefused records that the manager told a node's engine to let clients into the bucket,
 // and that the engine refused. It will keep refusing until it loads the bucket again. So the node
@@ -23,8 +22,9 @@ func (t *Tracker) AdmissionRefused(name string) {
 	t.incarnations[name], t.dirty = incarnation{ID: id, Refused: id}, true
 }
 
-// HasRefused reports whether a node's engine has refused the command to let clients in, and isn't
-// known to have loaded the bucket again since.
+// HasRefused reports whether a node's engine has refused the command to enable client traffic. Such
+// a refusal lasts until the engine loads the bucket again, so the result is false once the tracker
+// has seen a reload.
 func (t *Tracker) HasRefused(name string) bool {
 	last := t.incarnations[name]
 	return last.Refused != "" && last.Refused == last.ID
@@ -43,19 +43,19 @@ func (t *Tracker) RefusedIncarnations() map[string]string {
 	return ids
 }
 
-// Refusing returns those of the given nodes that have refused admission, and haven't been admitted
-// since.
+// Refusing returns those of the given nodes whose engines have refused the command to enable client
+// traffic, and haven't served clients since.
 func (t *Tracker) Refusing(nodes []string) []string {
 	return lists.Keep(nodes, func(name string) bool { return t.incarnations[name].Refused != "" })
 }
 
-// WithoutRefusing adapts a topology to nodes whose engines refuse the command to admit clients. The
-// argument refusing lists those nodes. Their replicas get no streams, and so can't confirm durable
+// WithoutRefusing adapts a topology to the given nodes, whose engines refuse to enable client
+// traffic. The manager opens no streams to such nodes, so their replicas can't confirm durable
 // writes.
 //
-// If the other copies are a majority, that does no harm, and the topology is returned unchanged.
-// Otherwise the result leaves those replicas out, so that the active rejects durable writes at
-// once, instead of letting them wait in vain.
+// If the other copies are a majority, the topology is returned unchanged. Otherwise the result has
+// empty slots in place of those replicas. The active then sees that no majority is possible, and
+// rejects durable writes at once instead of letting them time out.
 func WithoutRefusing(topology vbmap.Chain, refusing []string) vbmap.Chain {
 	if without := Topology(topology, func(node string) bool { return slices.Contains(refusing, node) }); !Durable(without) {
 		return without
@@ -73,8 +73,9 @@ func (t *Tracker) ForgetRefusal(name string) {
 	}
 }
 
-// isShutSinceRefusal reports whether a node's engine has refused the command to let clients in, and
-// is certain not to have let any in since, even after a restart.
+// isShutSinceRefusal reports whether a node has certainly served no clients since its engine
+// refused to enable client traffic. Unlike [Tracker.HasRefused], it can remain true after the
+// engine has restarted.
 func (t *Tracker) isShutSinceRefusal(name string) bool {
 	return t.incarnations[name].Refused != "" && t.wasNeverAdmitted(name)
 }

@@ -16,59 +16,55 @@ import (
 
 // incarnation describes one lifetime of the bucket in a node's engine.
 type incarnation struct {
-	// ID identifies the incarnation. It is empty if the incarnation has no ID, or if the ID is
-	// unknown.
+	// ID is the identifier that the engine was given when it loaded the bucket. It is empty if it
+	// is unknown, or if the bucket was loaded under release 0.6, which assigned none.
 	ID string `json:"id,omitempty"`
-	// Admitted means that the engine may have been told to let clients in, at some time since it
-	// loaded the bucket.
+	// Admitted means that the manager may have enabled client traffic since the engine loaded the
+	// bucket.
 	//
-	// Invariant: Admitted is set in the store before the engine is told so. If it is false, the
-	// engine has therefore accepted no writes, apart from the deletes and touches that it serves
-	// even while traffic is disabled.
+	// Invariant: Admitted is stored before traffic is enabled. So if it is false, the engine has
+	// accepted no writes other than deletes and touches, which it never blocks.
 	Admitted bool `json:"admitted,omitempty"`
-	// Emptied means that the bucket was flushed while the node was closed to clients. The node's
-	// copies are empty and take no writes, so a restart can't lose anything. The next poll
-	// therefore doesn't check the node for a restart, and clears this field.
+	// Emptied means that the bucket was flushed while client traffic to the node was disabled. The
+	// flush makes the node's seqnos drop, which would look like a crash. So the next poll skips the
+	// check for a crash, and clears this field.
 	Emptied bool `json:"emptied,omitempty"`
-	// Refused is the ID of the node's last incarnation that has refused the command to let clients
-	// in: see refused.go. The value is carried over to later incarnations, until one of them lets
-	// clients in. So it only refers to the current incarnation if it is set and equals the field
-	// ID.
+	// Refused is set if the engine has refused the command to enable client traffic, and has served
+	// no clients since: see refused.go. It holds the ID of the [incarnation] that refused, which
+	// may be an earlier one.
 	Refused string `json:"refused,omitempty"`
 }
 
-// branchSummary summarises a node's copies in a few sums, which are small enough to be stored
-// often. It is also called the node's trace. Comparing the traces from before and after a restart
-// shows how the engine has stopped.
+// branchSummary condenses the seqnos and failover UUIDs of a node's copies into a few sums, which
+// are small enough to be stored often. Some identifiers call it a trace. Comparing the summaries
+// from before and after a restart shows how the engine stopped.
 //
-// After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean
-// stop. The sums of seqnos can't prove a clean stop, because they may be older than the last
-// writes. But a sum that has shrunk reveals that data was lost, for example because the engine was
-// given older files.
+// A crash gives each active a new failover UUID, so unchanged UUIDs prove a clean stop. Seqnos
+// can't prove that, because the earlier summary may predate the last writes. But lower seqnos do
+// prove that data was lost.
 type branchSummary struct {
-	// Branches is the sum of the UUIDs of the actives' newest branches. It is 0 if the node has no
-	// active.
+	// Branches is a checksum of the actives' failover logs: the sum of their newest UUIDs. It is 0
+	// if the node has no active.
 	Branches uint64 `json:"branches"`
 	// Seqnos is the sum of the high seqnos of all copies, and OnDisk the sum of their persisted
 	// seqnos.
 	Seqnos uint64 `json:"seqnos"`
 	OnDisk uint64 `json:"on_disk,omitempty"`
-	// AllBranches is like Branches, but covers all copies, whatever their states. So it stays the
-	// same if a takeover only changes which copies are active.
+	// AllBranches is the sum of the newest failover UUIDs of all copies, whatever their states.
+	// Unlike Branches, this checksum isn't affected by a takeover.
 	AllBranches uint64 `json:"all_branches,omitempty"`
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
-	// Started is the value that Written had right after the engine last loaded its files. If the
-	// engine starts with the same value again, it may have been given those same files, for example
-	// from a disk snapshot: see unchanged.go.
+	// Started is the sum of the actives' high seqnos when the engine last loaded its files. If the
+	// next start has the same sum, the files may have been rolled back, losing all writes in
+	// between: see unchanged.go.
 	Started uint64 `json:"started,omitempty"`
-	// Sample is the newest branch of one of the node's copies. A restarted node is asked whether it
-	// still has that branch: see [Tracker.Suspects].
+	// Sample is the newest failover log entry of one of the node's copies. If the entry is gone
+	// after a restart, the node's files have been replaced: see [Tracker.Suspects].
 	Sample Branch `json:"sample,omitzero"`
-	// Branched is non-zero if the actives' newest failover log entries differ from those in the
-	// files that the engine started from. It is the amount by which Branches has changed since that
-	// start, but only zero or non-zero matters.
+	// Branched is non-zero if the actives' newest failover log entries have changed since the
+	// engine loaded its files. The exact value doesn't matter.
 	Branched uint64 `json:"branched,omitempty"`
 	// Addr is the node's address. A restart at another address never counts as clean: the files may
 	// have been copied to a new machine, and the old engine may have kept taking writes after that.
@@ -82,7 +78,8 @@ type Branch struct {
 	UUID uint64 `json:"uuid"`
 }
 
-// Sample returns a branch that a node's files are known to have. Its UUID is 0 if there is none.
+// Sample returns a failover log entry that a node's files are known to contain, as a fingerprint of
+// those files. The entry's UUID is 0 if none is known.
 func (t *Tracker) Sample(node string) Branch { return t.traces[node].Sample }
 
 func traceOf(answer workercmd.Copies) (s branchSummary) {
@@ -99,20 +96,19 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	return s
 }
 
-// hasSwappedSince compares a node's summary with an earlier one. It reports whether the node has
-// the same copies with the same failover UUIDs, but a different set of them is active now. That
-// happens if takeovers have changed the actives, and the manager died before it could store a new
-// summary.
+// hasSwappedSince reports whether a node's copies have kept their failover UUIDs since an earlier
+// [branchSummary], although different copies are active now. That happens if a manager dies after
+// some takeovers, before it can store a new summary.
 //
-// If the engine has restarted meanwhile, a true result proves that its stop was clean. A crash
-// would have added an entry to the failover log of each active, whereas a takeover adds none.
+// A true result rules out a crash in between, because a crash gives each active a new failover
+// UUID.
 func (s branchSummary) hasSwappedSince(was branchSummary) bool {
 	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
 
-// next summarises a later poll of the same node. Unlike [traceOf], it also maintains the fields
-// Started and Branched, which are relative to the engine's last start. They are only valid if the
-// engine hasn't restarted in between.
+// next returns the summary that follows s, given the node's reply to a new poll. Unlike [traceOf],
+// it carries the fields Started and Branched forward. If the engine has restarted since s was made,
+// the caller must reset those two fields.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
 	now.Started = s.Started
@@ -136,8 +132,9 @@ func asLoaded(answer workercmd.Copies) workercmd.Copies {
 	return answer
 }
 
-// sampleOf chooses [branchSummary].Sample. It returns the newest branch of the node's active with
-// the lowest vbucket number. If the node has no active, it uses the lowest copy that has data.
+// sampleOf picks a failover log entry by which a node's files can be recognised later. It takes the
+// newest entry of the lowest-numbered active vbucket or, if there is none, of the lowest-numbered
+// vbucket with data.
 func sampleOf(answer workercmd.Copies) (sample Branch) {
 	active := false
 	for vb, vbCopy := range answer.Copies {
@@ -168,28 +165,28 @@ const (
 	// failover log of each active, and this node has no active.
 	unproved
 	// killed means that the restart is treated as a crash. This is the default if nothing shows
-	// that the stop was harmless. It also applies if the engine came back with older files.
+	// that the engine shut down cleanly. It also applies if the engine's files were replaced with
+	// an older version.
 	killed
-	// stillRefusing means that the engine has been closed to clients since the last poll, and may
-	// have been killed again meanwhile. There is no way to tell, because this engine reports no
-	// [incarnation] ID. Its actives have acknowledged no writes in that time, so only its replicas
-	// may have lost changes.
+	// stillRefusing means that client traffic was disabled at the last poll, and still is. The
+	// engine reports no [incarnation] ID, so it may have crashed unnoticed in between. Its actives
+	// took no writes to lose, but its replicas may have lost changes that they received over DCP.
 	stillRefusing
 )
 
-// isSameIncarnation reports whether a node's reply shows that its engine hasn't loaded the bucket
-// again since it was last checked for a crash.
-//
-// Normally it compares the [incarnation] IDs. If either ID is missing, it reports whether the node
-// is open to clients, because a manager only lets clients in after that check.
+// isSameIncarnation reports whether a node's reply shows that its engine hasn't reloaded the bucket
+// since the last check for a crash.
 func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
 	}
+	// There are no IDs to compare. But a reload disables client traffic, and a manager only enables
+	// it again after checking for a crash.
 	return answer.Admits
 }
 
-// wasNeverAdmitted reports whether a node's last known incarnation has never admitted clients.
+// wasNeverAdmitted reports whether client traffic to a node is known to have stayed disabled since
+// its engine last loaded the bucket.
 func (t *Tracker) wasNeverAdmitted(name string) bool {
 	inc, known := t.incarnations[name]
 	return known && !inc.Admitted
@@ -243,9 +240,11 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 // clients before it, and the stop isn't proved to have been clean.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
-// setTrace records the latest summary of a node's copies, which is used to tell a clean restart
-// from a crash. Seqnos grow all the time, so not every new summary is worth a write to the store.
-// setTrace only requests one if the stored summary would make the next manager misjudge a restart.
+// setTrace records a node's latest [branchSummary], which is used to tell a clean restart from a
+// crash.
+//
+// It requests a write to the store for any change that matters to that decision. Ordinary growth of
+// the seqnos doesn't, and would cause a write at every poll.
 func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
@@ -256,10 +255,9 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 }
 
 // refreshTraces updates the [branchSummary] of each node that serves clients and hasn't restarted.
-// It keeps the summaries current while the janitor doesn't run, as during a rebalance.
 //
-// A rebalance changes which copies a node has. If the node then stopped cleanly, its copies
-// wouldn't match a summary from before the rebalance, and the stop would look like a crash.
+// After a restart, a node that doesn't match its summary is taken to have crashed. So the summaries
+// must stay current during a rebalance, which moves copies while the janitor doesn't run.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits && answer.Load != "" && answer.Load == t.incarnations[name].ID && !p.At.Before(t.latest(name).at) {
@@ -275,31 +273,33 @@ func (t *Tracker) Admitting(name string) {
 	t.incarnations[name], t.dirty = incarnation{ID: was.ID, Admitted: true, Refused: was.Refused}, t.dirty || !was.Admitted
 }
 
-// Emptied records that a flush has emptied the copies of a node that refuses clients.
+// Emptied records that a flush has emptied a node's copies, so that the next poll doesn't mistake
+// the missing data for a crash. It is for nodes on which client traffic is disabled, and which
+// therefore have no new writes to lose.
 func (t *Tracker) Emptied(name string) {
 	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
 }
 
-// successorForgot reports whether acknowledged writes may have been lost in a crash of the node to
-// which a rebalance is moving an active without replicas: see [SoleSuccessor].
+// successorForgot reports whether a vbucket's [SoleSuccessor] may have crashed and lost
+// acknowledged writes.
 //
-// The move may have made that node active before it updated the map. No copy in the map's chain has
-// the writes that the node acknowledged after that, so the caller sets [Gap].Forgot for all of
-// them.
+// That node may have become active before the map was updated, so no copy in the map's chain would
+// have those writes. The caller therefore sets [Gap].Forgot for each copy in the chain.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
 
-// hasOlderFiles reports whether a node now has less data than it had persisted earlier.
+// hasOlderFiles reports whether a restarted node's files have been replaced with an older version,
+// such as a backup. The sign is that the node lacks data that it had already persisted.
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	summary := traceOf(answer)
 	was := t.traces[name]
 	n := t.node(name)
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
-		// The node hasn't served clients since its previous start, and the janitor may have set its
-		// actives to dead meanwhile. The sum of the actives' seqnos would then shrink although
-		// nothing was lost. So only compare the sum over all copies, whatever their state.
+		// Compare the total seqnos of all copies with what they had persisted. The total of the
+		// actives alone could shrink without any loss, because the janitor may have set some of
+		// them to dead while client traffic was disabled.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -313,11 +313,12 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 }
 
 // Suspects returns the restarted nodes whose data files may have been replaced with older ones. The
-// caller must question these nodes, and put the results into [Poll].Newest. A node may appear in
-// both results:
-//   - The first lists the nodes to ask for the time of the newest change in their files.
-//   - The second gives, by node, a failover log entry that the node used to have. Ask whether it
-//     still has that entry. If it doesn't, set the node's time in Newest to zero.
+// caller must query these nodes to fill in [Poll].Newest. A node may appear in both results.
+//
+// For each node in aged, the caller reads the time of the newest change in the node's files.
+//
+// For each node in branches, the caller looks for the given failover log entry. If the entry is
+// gone, the caller sets the node's time to zero, which marks the files as replaced.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -328,10 +329,9 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
-		// If the node has lost a failover log entry that it used to have, its files must have been
-		// replaced. But skip an engine that had refused to let clients in because it couldn't write
-		// to its disk. Its newest entry never reached the disk, so a restart loses that entry even
-		// with the same files.
+		// A lost failover log entry normally means that the node's files were replaced. That
+		// doesn't hold if the engine couldn't write to its disk during its previous warm-up,
+		// because an entry from that warm-up was never persisted.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -343,14 +343,12 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 // lack changes that were made up to this long before the newest change in the files.
 const diskLag = 10 * time.Second
 
-// backdate corrects [facts].savedUntil, the time up to which a node has all changes on disk, in
-// case the node has restarted with older files. It takes the time of the newest change in those
-// files. They are only trusted to be complete up to [diskLag] before that, so savedUntil is moved
-// back to that point if it is later.
-//
-// Engine 8.0 may report its start time instead of the time of the newest change. So a recent time
-// is treated as unknown if the seqnos show that the files are old.
+// backdate moves a node's entry in [facts].savedUntil back, in case the node has restarted with
+// older files. The caller passes the time of the newest change in those files. The files are only
+// trusted to have the changes up to [diskLag] before that time.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
+	// Engine 8.0 may report its start time instead of the time of the newest change. If the seqnos
+	// contradict the time, assume that the files may lack changes of any age.
 	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
 	} else if !newest.IsZero() {
@@ -361,9 +359,9 @@ func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copie
 	}
 }
 
-// inSyncUntil returns the time up to which a node has all acknowledged changes on disk, so that a
-// crash can only lose later ones. There is one time per node, which covers all its copies that are
-// in sync. When one of them falls out of sync, this time becomes its [Gap].Since.
+// inSyncUntil returns the time up to which a node's in-sync copies have all acknowledged changes on
+// disk. If one of these copies falls behind or crashes, it can only lack later changes, so this
+// time becomes the copy's [Gap].Since.
 func (t *Tracker) inSyncUntil(name string) time.Time {
 	if until, known := t.savedUntil[name]; known {
 		return until
@@ -378,31 +376,31 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 // Instead, one poll notes the seqnos that aren't on disk yet. Once a later poll finds all of them
 // on disk, the node has persisted every change from before the first poll.
 type persistGoal struct {
-	// began is the time of the poll that has set the goal.
+	// began is the time of the poll that noted the seqnos below.
 	began time.Time
 	// seqnos has the seqno that each copy must persist, by vbucket. A copy that had everything on
 	// disk has no entry.
 	seqnos map[uint16]uint64
 }
 
-// disks has an entry for each node on which a copy is in sync, but may not have every acknowledged
-// change on disk.
+// disks holds, by node, the acknowledged changes that may not be on that node's disk yet. It
+// ignores copies that have a [Gap].
 type disks map[string]*disk
 
 // disk is what one poll has shown about the unpersisted changes of a node.
 type disk struct {
-	// unsaved has, by vbucket, the seqno that the node must persist to have all changes up to this
-	// poll on disk. Later polls check for these seqnos: see [persistGoal].
+	// unsaved holds, by vbucket, the high seqnos from this poll that the node has yet to persist.
+	// Later polls check for these seqnos: see [persistGoal].
 	unsaved map[uint16]uint64
-	// late means that the time up to which the node has all changes on disk ([facts].savedUntil)
-	// must not advance at this poll. There are two causes:
-	//   - The node hasn't yet persisted the seqnos noted at an earlier poll: see [persistGoal].
-	//   - One of its replicas may have missed changes, because that replica's active serves no
-	//     clients.
+	// late keeps this poll from advancing the node's entry in [facts].savedUntil. There are two
+	// causes:
+	//   - The node hasn't yet persisted the seqnos of its [persistGoal].
+	//   - The node has a replica whose active is out of service, and may not have sent its last
+	//     changes.
 	late bool
-	// reopens has an entry for each copy that has just caught up, but only in memory, so that a
-	// crash would set it back again. The entry is the time from which the copy was missing changes,
-	// its former [Gap].Since.
+	// reopens holds the former [Gap].Since of each copy that has just caught up, but hasn't
+	// persisted the changes yet. A crash would reopen those gaps, so the node's entry in
+	// [facts].savedUntil moves back to the earliest of these times.
 	reopens []time.Time
 }
 
@@ -417,8 +415,8 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
-	// If a replica's active serves no clients, the replica may never have received the active's
-	// last changes. It may then lack changes on disk even if it has persisted all that it has.
+	// An active that is out of service may have stopped before it sent its last changes. So the
+	// replica's disk may lack changes even if the replica has nothing left to persist.
 	orphaned := c.Node != c.active && !p.serves(c.VB, c.active)
 	if !p.hasAnswered(c.Node) || (saved >= wanted && !orphaned) {
 		return

@@ -1,23 +1,18 @@
 package insync
 
 // AfterRestore must be called if the tracker was loaded from an outdated store, such as a restored
-// backup. It discards what may have become false since the backup was made:
-//   - Purge seqnos become unknown, because new copies may have been built.
-//   - Nodes that were down no longer count as down. They may have come back and served clients, so
-//     the replicas of their actives may have fallen behind.
-//   - Restarted nodes that were still closed to clients are assumed to have served them. Their
-//     [incarnation] IDs are forgotten too. If such a node is in fact still closed, the next poll
-//     sees a fresh restart, and again records the seqnos that its actives had on disk.
+// backup. It discards the facts that may have become false since the backup was made.
 //
-// Everything else is verified again anyway, as after any period without a manager. Replicas need
-// fresh proof that they have kept up, and an unknown incarnation counts as a crash unless its files
-// prove a clean stop. If an operator adopts the bucket, it gets a new epoch, which makes
-// [Tracker.CheckEpoch] assume that every replica may count towards durable writes.
+// The remaining facts are verified again anyway, as after any period without a manager.
 func (t *Tracker) AfterRestore() {
+	// Moves may have built new copies, which lack the tombstones that their sources had purged.
 	t.DoubtPurges()
+	// Nodes that were down may have come back and served clients.
 	for name := range t.silent {
 		t.silent[name], t.node(name).goneAtHandover = false, false
 	}
+	// Restarted nodes may have let clients in too, so forget their IDs and their seqnos at startup.
+	// If such a node still rejects clients, the next poll treats it as newly restarted.
 	for key := range t.unadmitted {
 		if t.wasNeverAdmitted(key.Node) {
 			delete(t.unadmitted, key)

@@ -8,10 +8,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Every poll of an idle bucket has the same result, so checking all its copies each time would be a
-// waste. The tracker therefore remembers a poll in which it found nothing to do, unless the mere
-// passing of time could change that. While later polls have the same result, it skips the loop over
-// the vbuckets. Those polls still count as fresh evidence that the replicas keep up.
+// Every poll of an idle bucket's nodes has the same result, so checking all copies each time would
+// be a waste. The [Tracker] therefore remembers the last result that required no action, and skips
+// the loop over the vbuckets while that result repeats. The repeated polls still count as fresh
+// evidence that the replicas keep up.
 
 // Repeats reports whether a poll is known to have the same map and answers as an earlier one, which
 // may be nil.
@@ -23,14 +23,10 @@ func (p *Poll) Repeats(earlier *Poll) bool {
 // affected by later changes to p.Map, or by adding and removing entries in p.Answers.
 func (p *Poll) Keep() *Poll { return &Poll{Map: p.Map.Clone(), Answers: maps.Clone(p.Answers)} }
 
-// timeIndependent reports whether the tracker would draw the same conclusions if the same poll
-// result arrived again later. That requires three things:
-//   - Each node that answered serves clients, and gave the same answer in all the recent polls that
-//     the tracker has kept.
-//   - Those polls reach back further than [maxLag], so a lagging replica would have been noticed by
-//     now.
-//   - The tracker isn't waiting for anything: all copies are in sync, none is being removed from a
-//     topology, and no new active has uncommitted durable writes from its predecessor.
+// timeIndependent reports whether the passing of time alone can't change the tracker's view of any
+// copy. That is so if the nodes have served clients and given the same replies for longer than
+// [maxLag], and the tracker isn't waiting for anything. A lagging replica would have been noticed
+// by then.
 func (t *Tracker) timeIndependent(p *poll) bool {
 	for name, answer := range p.Answers {
 		snapshots := t.node(name).snapshots
@@ -48,9 +44,9 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 // [Tracker.keepIf], and may be nil.
 func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns a copy of a poll if later polls with the same result may skip the check of each
-// vbucket, and nil otherwise. The caller passes true if that check found nothing to do for this
-// poll, and saves the result for [Tracker.isSteady].
+// keepIf returns a clone of p for later calls of [Tracker.isSteady], or nil if a repeat of p would
+// have to be evaluated in full. The first argument says whether the evaluation of p found nothing
+// to do.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()

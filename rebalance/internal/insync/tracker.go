@@ -31,40 +31,38 @@ type Key struct {
 // record.go has their stored form.
 type facts struct {
 	// tracking means that clients may have written to the bucket. Until then there is nothing to
-	// lose, so polls open no gaps, not even for a missing copy. Once it is set, it stays set.
+	// lose, so polls mark no copy as out of sync, even if it is missing. Once set, tracking stays
+	// set.
 	tracking bool
-	// epoch is the bucket's latest epoch for which these facts are known to be complete. Every
-	// manager raises the bucket's epoch before it changes chains or topologies. So a higher epoch
-	// in the bucket's document means that an older release, which doesn't maintain these facts, may
-	// have made such changes: see [Tracker.CheckEpoch].
+	// epoch is the latest bucket epoch that the tracker has been told about. Every manager raises
+	// the bucket's epoch before it changes chains or topologies, but older releases don't update
+	// this field. So a higher epoch in the bucket's document reveals changes that the tracker may
+	// have missed: see [Tracker.CheckEpoch].
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
-	// whenever the facts change, and otherwise after [storeInterval].
+	// whenever there is anything new to store, and otherwise after [storeInterval].
 	noted time.Time
 
 	// gaps describes what each out-of-sync copy may lack. A copy in a chain is in sync if and only
-	// if it has no entry. Copies outside their chains aren't tracked: [Tracker.Observe] drops their
-	// entries, so they must not be taken for in sync.
+	// if it has no entry. For a copy outside its chain, a missing entry means nothing, because
+	// [Tracker.Observe] drops such entries.
 	gaps map[Key]Gap
-	// unadmitted lists the restarted actives that a repair has yet to compare with their vbuckets'
-	// other copies. The value is the seqno that the active had on disk at startup. The comparison
-	// can't use the current seqno, because a restarted engine makes changes of its own even before
-	// it lets clients in: see unadmitted.go.
+	// unadmitted maps each restarted active to the seqno that it had on disk at startup. The entry
+	// stays until a repair has compared that seqno with the other copies, which it does before it
+	// admits clients to the active: see unadmitted.go.
 	//
 	// Invariant: the node of each entry also has an entry in the field incarnations.
 	unadmitted map[Key]uint64
-	// departed lists, by vbucket, the nodes that have left the chain, but may still be in the
-	// active's topology. The active may still count their confirmations towards the majority for a
-	// durable write. The list may also contain the placeholder [unknownVoters].
+	// departed lists, by vbucket, the nodes that have left the chain, but that the active may still
+	// count towards the majority for a durable write. The entry [unknownVoters] stands for further
+	// such nodes whose names aren't known.
 	//
-	// Invariant: a node is added here before the map drops it. It is only removed when a [proof] or
-	// a move has completed. Clones of the tracker share the slices, so these are never changed in
-	// place.
+	// Invariant: a node is added before the map drops it, and only removed by [Tracker.prove] or
+	// [Tracker.Moved]. Clones of the tracker share the slices, so these are never changed in place.
 	departed map[uint16][]string
-	// inherited has an entry for each vbucket whose active may have durable writes that it received
-	// before it became active, and has yet to commit. The entry is added before the copy is made
-	// active, or serves clients again after a restart. It is removed once a majority has confirmed
-	// those writes, or a move has completed.
+	// inherited has an entry for each vbucket whose active may have uncommitted durable writes from
+	// before its promotion or restart. The entry is added before that active serves clients. It is
+	// removed once a majority has confirmed those writes, or a move has completed.
 	inherited map[uint16]inheritance
 	// purges holds each vbucket's purge seqno. The vbucket's copies may lack tombstones up to that
 	// seqno, so a returning copy that resumed its stream from a lower one could miss deletions: see
@@ -78,9 +76,8 @@ type facts struct {
 	// incarnations has each node's last known incarnation. An answer with another ID reveals a
 	// restart.
 	incarnations map[string]incarnation
-	// traces summarises each node's seqnos and failover logs, as of its last reply to a poll.
-	// Comparing the summaries from before and after a restart shows whether the engine stopped
-	// cleanly.
+	// The field traces holds a [branchSummary] of each node's last reply to a poll. After a
+	// restart, new failover UUIDs or lower seqnos show that the engine didn't stop cleanly.
 	traces map[string]branchSummary
 	// savedUntil has a time for each node. Every change that was acknowledged before that time is
 	// on disk in those of the node's copies that are in sync, so a crash can only lose later
@@ -91,7 +88,7 @@ type facts struct {
 	// doesn't have the older changes on disk yet.
 	savedUntil map[string]time.Time
 	// silent is true for the nodes that neither answered the last poll nor were heard by other
-	// nodes. It tells the next manager which nodes this one has seen go down.
+	// nodes. It is stored, so that the next manager knows which nodes were already down.
 	silent map[string]bool
 }
 
@@ -106,9 +103,9 @@ type evidence struct {
 	// up. This is its active's high seqno at the previous poll. It is only set while the active
 	// serves clients.
 	goals map[Key]uint64
-	// proofs holds, by vbucket, the progress in proving that removed copies no longer count towards
-	// durable writes: see [proof]. Discarding an entry is always safe, because the copies are then
-	// simply assumed to still count.
+	// proofs holds each vbucket's unfinished [proof]. A removed replica may be needed for past
+	// durable writes until its proof is complete. Discarding an entry is always safe, because the
+	// tracker then keeps assuming that the replica is needed.
 	proofs map[uint16]proof
 
 	// handover approximates when this manager took over from the previous one. It is the time of
@@ -121,9 +118,9 @@ type evidence struct {
 	recordLost bool
 	// watched is what the last periodic poll has shown. [Tracker.Watch] sets it.
 	watched watched
-	// observed lets [Tracker.Observe] skip the check of each vbucket while the polls keep returning
-	// the same result: see steady.go. It is the last poll that was checked in full, or nil if that
-	// poll required any action.
+	// observed is the last poll that [Tracker.Observe] evaluated in full, provided that the poll
+	// left nothing to wait for. Otherwise it is nil. Observe skips its loop over the vbuckets while
+	// later polls have the same result: see steady.go.
 	observed *Poll
 }
 
@@ -132,8 +129,8 @@ type node struct {
 	// lastAdmitting is the last answer that [Tracker.Observe] has had from the node while the node
 	// admitted clients. It is the zero value if this manager has seen no such answer.
 	lastAdmitting workercmd.Copies
-	// stoppedCleanly means that this manager has seen the node's current incarnation begin, and
-	// that the stop before it was clean.
+	// stoppedCleanly means that the engine's last restart followed a clean stop. It isn't stored,
+	// so it is false if an earlier manager detected that restart.
 	stoppedCleanly bool
 	// The field refused is when the node was last found closed to clients between two polls. It is
 	// superseded once a later poll finds the node open again.
@@ -152,26 +149,28 @@ type node struct {
 	// goneAtHandover means that the node was already down when this manager took over from the
 	// previous one, according to the record that the previous manager stored.
 	goneAtHandover bool
-	// storedUntil is the node's entry in [facts].savedUntil as it was loaded from the store. It is
-	// kept to recognise that time later, because it comes from the previous manager's clock, which
-	// may differ from ours.
+	// storedUntil is the node's entry in [facts].savedUntil as it was loaded from the store. That
+	// time comes from the previous manager's clock, so [Tracker.provedUntil] distrusts the entry
+	// while it still has this value.
 	storedUntil time.Time
-	// snapshots holds the state of the node's copies at the latest polls at which it served
-	// clients, oldest first. A replica of one of the node's actives lags if it takes too long to
-	// reach the seqnos recorded here: see lag.go. Clones of the tracker share the slice, so it is
-	// never changed in place.
+	// snapshots holds the node's recent poll results, oldest first, for measuring how far replicas
+	// lag behind this node: see lag.go. Polls are left out if the node wasn't serving clients.
+	//
+	// Clones of the tracker share the slice, so it is never changed in place.
 	snapshots []snapshot
-	// persisting has the seqnos that the node had yet to persist at an earlier poll. Once they are
-	// on disk, the node's time in [facts].savedUntil advances to the time of that poll.
+	// persisting holds the seqnos that an earlier poll found unpersisted. Once they are on disk,
+	// the node is known to have persisted every change from before that poll.
 	persisting persistGoal
-	// confirmed is only set while the node's engine doesn't answer. It has, by vbucket, the highest
-	// seqno up to which the node's replica may have confirmed durable writes. The node's agent
-	// reports these seqnos during a failover: see [Tracker.Dismiss]. It reports them only once, so
-	// they are kept for later failovers, until the engine answers again.
+	// confirmed holds, by vbucket, the highest seqno that the node's replica may have confirmed to
+	// its active. [Tracker.Dismiss] uses it to fail over other nodes while this node's engine
+	// doesn't answer.
+	//
+	// The node's agent reports these seqnos only once, so they are kept until the engine answers
+	// again.
 	confirmed workercmd.Confirmed
 }
 
-// New returns the tracker for a bucket without a record.
+// New returns an empty tracker, for a bucket about which nothing has been stored yet.
 func New() *Tracker {
 	return &Tracker{
 		facts: facts{

@@ -10,35 +10,37 @@ import (
 )
 
 // A restarted engine changes its actives even before it lets clients in: it serves deletes and
-// touches, expires documents, and creates or drops collections. These changes get new seqnos. So an
-// active that lost its last writes in a crash may reach the same seqno as its replicas, although it
-// has different changes.
+// touches, expires documents, and creates or drops collections. So an active that lost its last
+// writes in a crash may reach the same seqno as its replicas, but with different changes.
 //
-// The tracker therefore remembers the seqno that each restarted active had on disk at startup,
-// until a repair has compared it with the vbucket's other copies. Until that comparison, the copy
-// is called unadmitted. This holds even if the copy has been set to dead, so that its node could be
-// opened to clients for the other vbuckets.
+// The tracker therefore remembers the seqno that each restarted active had on disk at startup. The
+// copy is called unadmitted until a repair has compared that seqno with the vbucket's other copies.
+//
+// A repair may set an unadmitted copy to dead in order to let clients into the node's other
+// vbuckets. The dead copy remains unadmitted.
 
-// Unadmitted returns the seqno that a restarted active had in its file, before the engine made any
-// changes of its own. The second result is false unless the copy came back from a restart as an
-// active, and has yet to be compared with the vbucket's other copies.
+// Unadmitted returns the seqno that a restarted active had on disk at startup. A repair compares
+// this seqno with the other copies to detect lost writes, before it admits clients to the active.
+// The current seqno won't do, because even expirations raise it.
+//
+// The second result is false if the copy isn't awaiting such a comparison.
 func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
 	loaded, ok = t.unadmitted[key]
 	return loaded, ok
 }
 
-// Compared records that a restarted active has been compared with the vbucket's other copies, so
-// that [Tracker.Unadmitted] no longer reports it. It must be called before the copy is chosen as
-// the active, or gets a stream.
+// Compared records that a repair has checked a restarted copy for lost writes, by comparing it with
+// the vbucket's other copies. [Tracker.Unadmitted] then no longer reports the copy. Compared must
+// be called before the copy is put back into use, as the active or as a replica.
 func (t *Tracker) Compared(key Key) {
 	_, was := t.unadmitted[key]
 	t.dirty = t.dirty || was
 	delete(t.unadmitted, key)
 }
 
-// LoadedUnknown returns, by node, the restarted actives for which the seqno at startup may have
-// been misreported in [workercmd.Copies].Loaded. These are the actives that have changes, although
-// the reported seqno is 0, as for an empty file.
+// LoadedUnknown returns, by node, the restarted actives whose seqno at startup needs to be read
+// again. Old agents report 0 in [workercmd.Copies].Loaded if they can't find that seqno, so a 0 is
+// suspect for any copy that isn't empty.
 func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string][]uint16 {
 	unknown := map[string][]uint16{}
 	for name, answer := range answers {
@@ -54,11 +56,13 @@ func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string]
 	return unknown
 }
 
-// noteUnadmitted records in [facts].unadmitted the seqno that each of a node's actives had on disk
-// at startup. It may only be called for a node that has just restarted, and hasn't let clients in
-// since. If an earlier restart has already left an entry, the lower seqno is kept.
+// noteUnadmitted records the seqno that each of a node's actives had on disk at startup, for
+// [Tracker.Unadmitted]. It may only be called for a node that has just restarted, and hasn't let
+// clients in since.
 func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	for vb, vbCopy := range asLoaded(p.Answers[name]).Copies {
+		// After a second restart, keep the lower seqno. The file may by now include changes that
+		// the engine made on its own after the first restart.
 		earlier, again := t.unadmitted[Key{vb, name}]
 		if vbCopy.State == mcbp.VBucketActive && int(vb) < len(p.Map) && (!again || vbCopy.HighSeqno < earlier) {
 			t.unadmitted[Key{vb, name}] = vbCopy.HighSeqno
@@ -66,21 +70,19 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	}
 }
 
-// pruneUnadmitted removes the restarted actives from [facts].unadmitted that no longer need to be
-// compared with their vbuckets' other copies. That applies once a copy is gone, or is already in
-// use: it serves clients, or has a stream.
+// pruneUnadmitted drops the entries of [facts].unadmitted for copies that are gone, or are already
+// back in use. It is too late to check those copies for writes that they lost in a restart.
 //
-// A copy can come into use without the comparison in two ways:
-//   - An operator has promoted it.
-//   - An agent of release 0.6 has reopened its streams, without waiting for the manager.
+// A copy can return to use unchecked if an operator promotes it, or if an agent of release 0.6
+// reopens its streams.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
-		// A stream into the restarted copy proves that the copy is in use. A stream out of it
-		// usually doesn't, because the consumer's agent may still be reporting a stream from before
-		// the restart. So only count an outgoing stream if that agent runs release 0.6, and
-		// therefore reports no incarnation ID.
+		// A stream into the restarted copy proves that the copy is in use. A stream out of it may
+		// be a stale report from before the restart. It only counts if the consumer's agent runs
+		// release 0.6, because such an agent reopens streams by itself. An empty Load identifies
+		// that release.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}
@@ -90,9 +92,11 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// isOvertaken reports whether a restarted active must have been loaded from an outdated file. That
-// is the case if another copy has the same failover UUID, and a higher seqno than the active had at
-// startup. It only considers actives that a repair hasn't checked since their restart.
+// isOvertaken reports whether a restarted active was loaded from an outdated file. It only
+// considers actives that a repair hasn't checked since their restart.
+//
+// Copies with the same failover UUID share one history. So if such a copy is ahead of the active's
+// seqno at startup, the active's file lacks changes that the active once had.
 func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
 	loaded, ok := t.unadmitted[key]
 	return ok && slices.ContainsFunc(chain, func(other string) bool {

@@ -7,20 +7,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// After a clean stop, an engine may have exactly the data that it had at its previous start.
-// Usually that means that nobody has written to it in between. But it may also have been given
-// those earlier files again, for example from a snapshot of its disk. In that case the copies on
-// other nodes have later writes.
+// After a clean stop, an engine may start with exactly the data that it had at its previous start.
+// Usually nobody has written to it in between. But its files may also have been rolled back, for
+// example to a disk snapshot, in which case the copies on other nodes have later writes.
 //
-// So only the other copies can tell the two cases apart. Machines don't all boot at once, and the
-// tracker may have to wait for those copies to answer. Meanwhile it assumes that the restarted copy
-// has lost writes, and gives it a [Gap] with Forgot and Undecided set. So if the manager continues
-// without the other copies, it reports a possible loss.
+// Only those other copies can tell the two cases apart, and their machines may still be booting.
+// Until they answer, the restarted copy is assumed to have lost writes: see [Gap].Undecided.
 //
-// The other copies may never answer, or may be unable to prove their own clean stop. So a repair
-// avoids the ambiguity where it can: after a start, it adds an entry to the failover log of one of
-// the node's actives. The files that the engine started from lack that entry, so the next start
-// shows whether they have been put back.
+// The other copies may never answer, or may have lost writes themselves. So a repair avoids the
+// ambiguity where it can: after a start, it adds an entry to the failover log of one of the node's
+// actives. If the entry is missing at the next start, the files have been rolled back.
 
 // NeedsBranch reports whether a repair should add a failover log entry to one of a node's actives.
 // The entry serves as a marker: if it is missing after the next restart, the node's files have been
@@ -32,8 +28,9 @@ func (t *Tracker) NeedsBranch(name string) bool {
 	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.wasNeverAdmitted(name) && !t.HasRefused(name)
 }
 
-// NoteBranch records a node's answer after a repair has given one of its actives a new branch.
-// Otherwise, after the node's next restart, the new branch would look like the result of a crash.
+// NoteBranch updates the tracker after a repair has added a failover log entry on a node. The
+// caller passes the node's reply to a new poll. Without this call, the entry would look like the
+// result of a crash after the node's next restart.
 func (t *Tracker) NoteBranch(name string, answer workercmd.Copies) {
 	if t.isSameIncarnation(name, answer) {
 		t.setTrace(name, t.traces[name].next(answer))
@@ -54,16 +51,13 @@ const (
 
 // judgeRestart decides whether a copy has lost changes in a restart. The copy's node must have
 // answered the poll.
-//
-// The hard case is an engine that starts with exactly the same data as last time. Either nothing
-// was written in between, or its files were rolled back, and only the chain's other copies can tell
-// which. The copy then counts as intact if all of them have answered, have lost nothing themselves,
-// and have no higher seqno. A chain without replica slots has nothing to compare with, so its copy
-// is trusted.
 func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
 	}
+	// If the engine has the same data as at its previous start, its files may have been rolled
+	// back. Only the other copies can rule that out. A chain without replica slots has nothing to
+	// compare with, so its copy is trusted.
 	if (p.restarts[key.Node] != unchanged && !p.before[key].Undecided) || len(chain) == 1 {
 		return intact
 	}
@@ -95,12 +89,11 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// The node may have crashed, so the copy may have lost writes. The exception is a copy that
-		// has been out of service since an earlier restart, waiting to be compared with the other
-		// copies. It has taken no writes, so it had none to lose.
+		// The node may have crashed, so the copy may have lost writes. But a copy had no writes to
+		// lose if it has been out of service since an earlier restart.
 		//
-		// But an operator can promote such a copy without waiting for the comparison. That leaves
-		// the copy alone in its chain, so make no exception for chains with one member.
+		// A chain's only member isn't trusted to have been out of service, because an operator may
+		// have promoted it since the last poll.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1
@@ -109,9 +102,9 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	}
 }
 
-// stopWaiting gives up waiting for the other copies to show that a restarted copy has lost nothing.
-// It clears [Gap].Undecided, so the copy is assumed to have lost writes until it has caught up. It
-// is called when the chain changes, because the copies that could have given that proof may be
+// stopWaiting makes it final that a restarted copy counts as having lost writes, until it has
+// caught up. While [Gap].Undecided is set, the other copies could still clear it by showing that
+// they have no later writes. A change of the chain calls stopWaiting, because those copies may be
 // leaving.
 func (t *Tracker) stopWaiting(key Key) {
 	if gap := t.gaps[key]; gap.Undecided {

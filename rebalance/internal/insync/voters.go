@@ -44,17 +44,14 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters is used in place of a node name in [facts].departed, the list of copies that have
-// left a chain but may still count towards durable writes. It means that there may be more such
-// copies, because an older release doesn't record the copies that it removes. It is not a valid
-// node name, and [lists.Exclude] drops it.
+// unknownVoters is a placeholder in [facts].departed for nodes whose names aren't known. It is
+// needed after an older release has managed the bucket, because such a release removes copies from
+// chains without recording them. It is not a valid node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
-// voters counts the copies that a vbucket's active may count towards the majority for a durable
-// write. It also returns those of them that have already left the chain.
-//
-// If an older release may have removed copies without recording that, the count includes one
-// unknown copy for each slot that such a copy may have occupied: see [Tracker.vacatedSlots].
+// voters returns how many copies may contribute to the majority for a vbucket's durable writes.
+// That includes former members of the chain, because the active's topology is updated separately
+// from the map, and may still name them. The second result lists those former members.
 func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []string) {
 	for _, node := range chain.Members() {
 		if !t.gaps[Key{vb, node}].Excluded || slices.Contains(t.departed[vb], node) {
@@ -63,6 +60,8 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	}
 	departed = lists.Exclude(t.departed[vb], chain...)
 	count += len(departed)
+	// An older release may have removed copies without recording them, so allow for one in each
+	// slot that may have changed hands.
 	if vacated := t.vacatedSlots(vb, chain); vacated > 0 && slices.Contains(t.departed[vb], unknownVoters) {
 		count, departed = count+vacated, append(departed, unknownVoters)
 	}
@@ -70,27 +69,23 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 }
 
 // vacatedSlots counts the replica slots of a chain for which the active's topology may still name a
-// previous occupant. These are:
-//   - Empty slots.
-//   - Slots whose replica may be new ([Gap].Forgot is set), so that the topology may not have been
-//     updated yet.
+// previous occupant. These are the empty slots, and the slots whose replica may be new. A new
+// replica has [Gap].Forgot set until it has caught up.
 //
-// A new replica that has caught up doesn't count. It must be in the topology, because every release
-// sets the topology before it opens the replica's stream.
+// A replica that has caught up is already in the topology, because managers of all versions set the
+// topology before they open a stream.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
 		return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot
 	}))
 }
 
-// CheckEpoch detects whether a manager of an older release may have changed the bucket since the
-// tracker was stored. The sign is an epoch in the bucket's document that is higher than the tracker
-// knows. Call it with the current document, before any other method.
+// CheckEpoch detects whether a manager of an older release may have changed the bucket. Such a
+// manager raises the epoch in the bucket's document without updating the tracker. Call CheckEpoch
+// with the current document, before any other method.
 //
-// Such a manager may have set any topology, and removed any copy from its chain, without recording
-// that. So CheckEpoch then assumes that all of these count towards durable writes:
-//   - Every replica in the map.
-//   - An unknown former replica for each slot that may have had one: see [Tracker.vacatedSlots].
+// The actives' topologies are unknown in that case. So the tracker assumes that they may name every
+// replica in the map, and former replicas too: see [Tracker.vacatedSlots].
 func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	if doc.Epoch <= t.epoch {
 		return
@@ -105,15 +100,11 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 }
 
 // BeforeClaim tells the tracker that this manager is about to write a new epoch to the bucket's
-// document. Without this call, [Tracker.CheckEpoch] would attribute that epoch to an older release,
-// and would assume the worst about the topologies.
-//
-// The next manager will make that mistake too, unless the tracker is stored. To save writes,
-// BeforeClaim only requests that if the mistake would have an effect:
-//   - A chain has a slot whose previous occupant may still be in the topology
-//     ([Tracker.vacatedSlots]).
-//   - A [Gap] has Excluded or Undecided set.
+// document. [Tracker.CheckEpoch] takes any unannounced epoch as a sign that an older release has
+// changed the bucket.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
+	// The next manager misreads the new epoch unless the tracker is stored. To save writes, store
+	// the tracker only if CheckEpoch would otherwise change its state.
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
 		t.dirty = t.dirty || t.vacatedSlots(uint16(vb), chain) > 0
@@ -126,22 +117,20 @@ func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 // BeforeMoves tells the tracker that a rebalance is about to write a new epoch, like
 // [Tracker.BeforeClaim].
 //
-// It also assumes that all replicas count towards durable writes again, by clearing [Gap].Excluded.
-// Moves send topologies with all members of a chain, including replicas that had been left out.
+// Moves put every member of a chain into the topology, including replicas that had been left out.
+// So BeforeMoves also clears [Gap].Excluded for all replicas.
 func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.epoch, t.dirty = max(t.epoch, epoch), true
 	t.reinstateAll()
 }
 
-// reinstateAll assumes that every replica may count towards durable writes again. It clears
-// [Gap].Excluded, and discards each unfinished [proof] that a copy doesn't count.
-//
-// It also clears [Gap].Undecided, and so stops waiting for other copies to prove that a restarted
-// copy lost nothing. Chains may change from now on, and those other copies may leave. The restarted
-// copy is assumed to have lost writes until it has caught up.
+// reinstateAll makes the tracker assume that every replica may be in its active's topology again.
+// It is for when chains and topologies may change without the tracker's knowledge.
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
+		// Clear Undecided too, because the copies that could show this one to be intact may leave
+		// the chain.
 		gap.Excluded, gap.Undecided = false, false
 		t.gaps[key] = gap
 	}
@@ -166,12 +155,8 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 // Rechained records that a vbucket's chain is about to change. It must be called before the map
 // gets the new chain. Moves use [Tracker.Moved] instead.
 //
-// A copy that leaves the chain may still count towards durable writes, so it is added to
-// [facts].departed, unless it is already known not to count. This is done even for a bucket with no
-// known writes, because some actives may already serve clients.
-//
-// A replica that joins the chain may be incomplete, so it is marked as out of sync, with
-// [Gap].Forgot set.
+// A copy that leaves the chain is added to [facts].departed, because the active's topology may
+// still name it. A replica that joins the chain counts as out of sync until it has caught up.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	if before.Equal(after) {
 		return
@@ -180,6 +165,8 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	for _, node := range before {
 		t.stopWaiting(Key{vb, node})
 	}
+	// Do this even if no write has been seen yet, because clients may have written since the last
+	// poll.
 	for _, node := range lists.Exclude(before, after...) {
 		if !t.gaps[Key{vb, node}].Excluded {
 			t.departed[vb], t.dirty = lists.Union(t.departed[vb], []string{node}), true
@@ -205,32 +192,34 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof tracks the progress in proving that some copies no longer count towards a vbucket's durable
-// writes, as in step 3 of the package documentation. It covers all copies that have left the chain,
-// and at most one unresponsive replica that is being dropped from the topology.
+// proof tracks the check that a vbucket's durable writes no longer depend on some removed replicas.
+// It covers all copies that have left the chain, and at most one unresponsive replica that is still
+// in the chain.
 //
-// The proof has two stages. First the active must report a topology without those copies. Then the
-// remaining copies in the topology must reach the seqno that the active had in that report.
+// First the active must report a topology that omits those replicas, so they can confirm no further
+// writes. Then the remaining replicas must reach the active's seqno from that report, so they have
+// every earlier write.
 type proof struct {
-	// excludes is the unresponsive replica that is being taken out of the active's topology. It is
-	// "" if the proof only concerns copies that have left the chain. Until the proof is complete,
-	// the replica is still assumed to count towards durable writes.
+	// The field excludes names the unresponsive replica that is being taken out of the active's
+	// topology, or is "" if there is none. The replica still counts towards durable writes until
+	// this [proof] is complete.
 	excludes string
-	// sent is when the active accepted the topology that drops the unresponsive replica. Earlier
-	// polls are ignored.
+	// sent is when the new topology, which omits the replica in the field excludes, had been
+	// delivered to the active. Earlier polls may show the old topology, so they don't advance the
+	// [proof].
 	sent time.Time
-	// The field active names the node that completed the first stage of the proof: as the vbucket's
-	// active, it reported a topology without the removed copies. It is "" until then. If another
-	// node becomes active, the proof starts over with that node's report.
+	// The field active names the node that has reported the new topology, and is "" until there is
+	// such a report. If another node becomes the vbucket's active, the [proof] starts over.
 	active string
-	// seqno is the high seqno that the active had when it reported the topology without the copies
-	// that are being removed. Those copies can't have confirmed any later write.
+	// seqno is the active's high seqno from the poll that first showed the new topology. Later
+	// writes can't depend on the removed replicas, because an active only counts the replicas in
+	// its topology.
 	seqno uint64
 }
 
-// prove uses a poll to advance a vbucket's [proof] that certain copies no longer count towards its
-// durable writes. If the poll completes the proof, the tracker stops counting those copies as
-// voters.
+// prove uses a poll to advance a vbucket's [proof]. Once the remaining replicas have every write
+// that the removed ones may have confirmed, the tracker stops counting the removed replicas towards
+// durable writes.
 func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	proof, active := t.proofs[vb], p.copy(vb, chain.Active())
 	if (proof.excludes == "" && len(t.departed[vb]) == 0) || p.At.Before(proof.sent) {
@@ -271,10 +260,9 @@ func (t *Tracker) exclude(key Key) {
 	t.setGap(key, gap)
 }
 
-// Proving reports whether another poll is likely to complete a [proof] that a copy no longer counts
-// towards durable writes, so that it is worth polling again. That is the case if the active has
-// already dropped the copy from its topology, and the remaining replicas all have streams and only
-// need to catch up.
+// Proving reports whether another poll is likely to complete a [proof], so that it is worth polling
+// again. That is so if the proof is only waiting for replicas to catch up, and all of those
+// replicas have streams.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for vb, proof := range t.proofs {
 		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
@@ -292,18 +280,19 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 const excludeAfter = 10 * time.Second
 
 // NextTopology returns the topology for an active that serves clients while one of its replicas is
-// unresponsive. The last result is false if no topology has to be sent.
+// unresponsive. A replica is left out once it has been unresponsive for [excludeAfter], provided
+// that the other copies are a majority. A failover then needn't wait for that replica.
 //
-// A replica is left out of the topology once it has been unresponsive for [excludeAfter], provided
-// that the other copies are a majority. The second result names the replica that is newly left out,
-// if there is one. Pass that name to [Tracker.Excluding] once the active has accepted the topology.
+// The second result names the replica that is newly left out, if any. Pass that name to
+// [Tracker.Excluding] once the active has accepted the topology. The third result reports whether
+// the topology has to be sent.
 func (t *Tracker) NextTopology(
 	now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies,
 ) (topology vbmap.Chain, excludes string, ok bool) {
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
 	// Only drop a replica from the topology if all other replicas keep up. Otherwise durable writes
-	// would have to wait for a lagging one, and we could never prove that the others have every
-	// write that the dropped replica confirmed.
+	// would have to wait for a lagging replica, and so would the [proof] that lets a failover
+	// ignore the dropped one.
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
 		return t.gaps[Key{vb, node}].Excluded ||
@@ -320,9 +309,9 @@ func (t *Tracker) NextTopology(
 	return topology, "", t.tracking && isUsable && !slices.EqualFunc(current, [][]string{topology}, slices.Equal)
 }
 
-// Excluding records that an active has accepted a topology without the given replica. The replica
-// only counts as excluded once later polls show that the other copies have every write that it has
-// confirmed: see [proof].
+// Excluding records that an active has accepted a topology that omits the given replica, and starts
+// a [proof]. Failovers can ignore the replica once later polls show that the other copies have all
+// of the replica's durable writes.
 func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
@@ -336,18 +325,15 @@ func (p *poll) staysExcluded(c member) bool {
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
-// Dismiss lets a failover go ahead although some replicas don't answer. The argument lost lists the
-// nodes that are being failed over, and only the vbuckets with an active on those nodes are
-// affected.
+// Dismiss lets the failover of the given nodes go ahead although some replicas of their actives
+// don't answer.
 //
-// A failover can only ignore a replica if the other copies have every write that the replica has
-// confirmed. Normally the manager ensures that by first giving the active a topology without the
-// replica, but these actives can no longer be given one.
+// An unresponsive engine's agent may still be reachable. The last argument holds the reports of
+// such agents. Each has ended the streams into its node, and gives the highest seqno that each
+// replica may have confirmed to its active.
 //
-// So Dismiss relies on the agents of the unresponsive nodes. Each agent has ended the streams into
-// its node, and has reported up to which seqno each replica may have confirmed writes. The argument
-// confirmed has those reports. A vbucket's unresponsive replicas are marked as excluded if a
-// remaining copy that is in sync has reached all their seqnos.
+// The failover may ignore a vbucket's unresponsive replicas if a surviving in-sync copy has reached
+// all of their seqnos. Dismiss then sets [Gap].Excluded for those replicas.
 func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
 	for name, seqnos := range confirmed {
 		most := workercmd.Confirmed{}
@@ -379,9 +365,9 @@ func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers 
 		if gap.Excluded {
 			continue
 		} else if !known || gap.Forgot {
-			// This replica can't be excluded, because it is unknown which writes it has confirmed.
-			// Either its agent hasn't reported that, or the replica may have restarted, and
-			// confirmed more before the restart than its agent knows.
+			// The failover can't ignore this replica, because it is unknown which writes the
+			// replica has confirmed. Either its agent hasn't reported them, or the report may omit
+			// writes from before a restart.
 			return
 		}
 		needed = max(needed, seqno)

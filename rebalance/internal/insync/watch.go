@@ -11,10 +11,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The janitor doesn't run during a rebalance or a maintenance window, and one of its runs may wait
-// a long time for an unresponsive node. But the proof that a replica keeps up expires within
-// seconds. So the copies are also polled at a fixed interval, whatever else is running. This file
-// evaluates those polls, and summarises them for the cluster's status.
+// A replica only counts as in sync if a poll of the last few seconds has shown that it keeps up.
+// The janitor's polls aren't regular enough for that: the janitor doesn't run during a rebalance or
+// a maintenance window, and may wait a long time for an unresponsive node. So the copies are also
+// polled at a fixed interval. This file evaluates those polls, and summarises them for the
+// cluster's status.
 
 // watched is the result of the last poll that was passed to [Tracker.Watch]. Clones of the tracker
 // share its maps, so these are never changed in place.
@@ -28,42 +29,41 @@ type watched struct {
 	// actives holds the polled state of each copy that the map names as active. Copies whose nodes
 	// didn't answer have no entry.
 	actives map[Key]watchedActive
-	// uneventful lets [Tracker.Watch] skip the check of each vbucket while the polls keep returning
-	// the same result: see steady.go. It is the last poll that was checked in full, or nil if that
-	// poll changed anything.
+	// uneventful is the last poll that [Tracker.Watch] evaluated in full, provided that the poll
+	// showed nothing new or unresolved. Otherwise it is nil. Watch skips its loop over the vbuckets
+	// while later polls have the same result: see steady.go.
 	uneventful *Poll
 }
 
 // watchedActive is what the polls have shown about a copy that should be active.
 type watchedActive struct {
-	// state is the copy's state, or "missing" if its node refuses clients. In that case refusedAt
-	// is the time of the poll, and otherwise it is zero.
+	// state is the copy's state at the latest poll. If client traffic to the node was disabled, the
+	// copy was of no use to clients, and counts as missing. In that case refusedAt is the time of
+	// that poll, and otherwise it is zero.
 	state     mcbp.VBucketState
 	refusedAt time.Time
-	// prepared is the copy's prepared seqno when it was first seen to be active. It is a baseline:
-	// only a higher value proves that there has been a durable write, because a backfill raises the
-	// prepared seqno too.
+	// prepared is the copy's prepared seqno when it was first seen to be active. That value may
+	// stem from an earlier backfill rather than from a durable write, so only seqnos above it count
+	// as durable writes.
 	prepared uint64
 	// stuck means that a durable write has been waiting for its confirmations for longer than
-	// [maxLag]. The replicas may have the write all the same, if only their confirmations are slow.
+	// [maxLag]. The replicas may already have the write, and merely be slow to confirm it.
 	stuck bool
-	// unheard names a node that a move is replicating to, but that has received nothing from the
-	// active for longer than [maxLag], so that its link seems to hang. It is empty if there is no
-	// such node. The nodes of the move's new chain are only checked while that chain is in the
-	// active's topology.
+	// unheard names a node whose link from the active seems to hang during a move: the node has
+	// received nothing for longer than [maxLag]. It is empty if there is no such node. The
+	// candidates are the nodes in the second chain of the active's topology.
 	unheard string
 }
 
-// Watch evaluates one of the periodic polls, which may have run concurrently with other operations.
-// It only updates which replicas are in sync, and only for actives that serve clients.
-// [Tracker.Observe] does the rest: it detects restarts, and proves that copies no longer count
-// towards durable writes.
+// Watch updates which replicas are in sync, using one of the periodic polls. Unlike
+// [Tracker.Observe], it accepts a poll that overlapped with other operations. It doesn't detect
+// restarts or advance a [proof], and it skips actives that serve no clients.
 //
-// Besides the poll, the caller passes:
-//   - The nodes that were polled.
-//   - The map as it was after the poll. Vbuckets whose chains changed during the poll are skipped.
-//   - Whether the tracker's stored state changed during the poll. If so, the replies may be older
-//     than that state, and are only used as signs that the nodes are alive.
+// The other arguments describe the poll:
+//   - asked lists the nodes that were polled.
+//   - latest is the map after the poll. Vbuckets whose chains changed meanwhile are skipped.
+//   - stale says that the tracker's stored state changed during the poll. The replies may then be
+//     outdated, and are only used as signs that the nodes are alive.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
@@ -145,14 +145,13 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node):
-		// The replica was dropped from the active's topology, and only its gap records that. So
-		// keep the gap until the janitor has put the replica back, even if it has caught up.
-		// Otherwise the tracker would assume that it counts towards durable writes.
+		// Do nothing, even if the replica has caught up. It is still out of the active's topology,
+		// and deleting its [Gap] would lose the only record of that.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// If the replica has only caught up in memory, a crash would lose the changes that it has
-		// just received. The node's disk is then only complete up to when the replica fell behind,
-		// so move savedUntil back to that time.
+		// savedUntil ignored this replica while it was out of sync. If the replica hasn't persisted
+		// the changes that it has just received, a crash would lose them, so move savedUntil back
+		// to when the replica fell behind.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
@@ -161,21 +160,21 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	t.goals[c.Key] = active.HighSeqno
 }
 
-// MissedPoll reports whether a node has missed the last poll of [Tracker.Watch], and no later poll
-// has found it admitting clients.
+// MissedPoll reports whether a node failed to answer the last periodic poll. It returns false if
+// another kind of poll, such as the janitor's, has since found the node serving clients.
 func (t *Tracker) MissedPoll(node string) bool {
 	return slices.Contains(t.watched.missed, node) && !t.latest(node).at.After(t.watched.at)
 }
 
-// Refused records that node was found to refuse clients at the given time, so that the status
-// needn't wait for the next poll.
+// Refused records that a node was rejecting clients at the given time. [Tracker.Safety] then
+// reports the outage at once, instead of after the next poll.
 func (t *Tracker) Refused(node string, at time.Time) { t.node(node).refused = at }
 
 // refuses reports whether a node has been found closed to clients since the last poll that found it
 // open.
 func (t *Tracker) refuses(node string) bool { return t.latest(node).at.Before(t.node(node).refused) }
 
-// Served reports whether a copy was active at the last poll at which its node admitted clients.
+// Served reports whether a copy was active when its node was last seen serving clients.
 func (t *Tracker) Served(key Key) bool {
 	return t.latest(key.Node).copies[key.VB].State == mcbp.VBucketActive
 }
@@ -334,11 +333,11 @@ func (t *Tracker) awaitsDisk(c member) bool {
 	})
 }
 
-// slowLink reports whether a replica is more than [maxLag] behind its active, as measured by the
-// agent on the replica's node. The agent polls the active over the same network route as the
-// stream, so it notices a slow link even if there are no writes.
+// slowLink reports whether a replica's lag, in time, exceeds [maxLag]. The agent on the replica's
+// node measures the lag by polling the active over the same network route as the stream. So a slow
+// link shows as lag even if there are no writes.
 //
-// It returns false just after either copy has changed its state, as in a takeover, because the
+// The result is false just after either copy has changed its state, as in a takeover, because the
 // agent may not have polled the new active yet.
 func (t *Tracker) slowLink(c member) bool {
 	steady := func(node string, state mcbp.VBucketState) bool {

@@ -34,9 +34,9 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
-	// TotalSave means that the user has set Limits.Apply. If so, Limits.Apply is the timeout for a
-	// whole save of diverged changes. If the user hasn't set it, Limits.Apply only limits how long
-	// a save may go without progress.
+	// TotalSave selects how Limits.Apply limits the saving of a copy's changes to a file. If true,
+	// it limits the total time, and otherwise the time without progress. TotalSave is true if the
+	// user has chosen the limit instead of leaving the default.
 	TotalSave bool
 
 	Staleness *nodes.Staleness
@@ -53,9 +53,11 @@ type Parts struct {
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
-	// Maintenance prevents buckets from being reloaded while a maintenance window is open.
+	// Maintenance tells whether a maintenance window is open. During a window, the janitor doesn't
+	// reload the buckets that a full disk has left unable to serve clients.
 	Maintenance *catalog.MaintenanceWindow
-	// Polls means that copies are also polled between runs.
+	// Polls enables the periodic polls that check whether replicas keep up, independently of the
+	// janitor's runs.
 	Polls bool
 	// Ended is called with the report of each run that was not interrupted.
 	Ended func(cluster.JanitorReport)
@@ -69,7 +71,8 @@ type Janitor struct {
 	// Demotions publishes an event when a janitor run has promoted replicas in place of a node's
 	// actives. The event lets the manager move those actives back to the node later.
 	Demotions actors.Bus[catalog.Failback]
-	// Shortened publishes the buckets in which a run has emptied replica slots.
+	// Shortened publishes an event when the janitor has dropped replicas from a bucket's chains, so
+	// that the manager can rebuild them.
 	Shortened actors.Bus[ShortenedBucket]
 	runs      atomic.Int64
 }
@@ -102,7 +105,7 @@ func (j *Janitor) Run(ctx context.Context, request Request) (cluster.JanitorRepo
 	return actors.Call[cluster.JanitorReport](ctx, j.System.Whereis(Name), request)
 }
 
-// Process returns the process, which does one run at a time.
+// Process returns the actor that serves the janitor's [Request] messages, one at a time.
 func (j *Janitor) Process() actors.Process {
 	return &process{Janitor: j, log: j.Log.With("part", "janitor"), skipWait: func() {}}
 }
@@ -146,22 +149,22 @@ type Request struct {
 	Reason string
 	// Buckets are the buckets to check; nil means all.
 	Buckets []string
-	// Discard lists the nodes whose copies may be deleted even if they have changes that the active
-	// lacks, provided that no chain needs those copies. The changes are saved first.
+	// Discard lists the nodes whose surplus copies may be deleted, even if they have changes that
+	// the active lacks. The janitor first saves those changes to a file, if it can.
 	//
-	// MustSave says what happens if saving isn't set up for such a node. If MustSave is set, the
-	// copy is kept and the run fails. Otherwise the copy is deleted without being saved.
+	// MustSave applies if no folder is set up for that file. If MustSave is set, the copy is kept
+	// and the run fails. Otherwise the copy is deleted unsaved.
 	Discard  []string
 	MustSave bool
-	// Unattended means that nobody is waiting for the report, so streams over a hung link can be
-	// left to connect in the background.
+	// Unattended means that no user is waiting for the result. The janitor then waits only briefly
+	// for replications to connect, and leaves the slow ones to connect in the background.
 	Unattended bool
 }
 
-// These constants say how long a run waits for a replication to connect. The run blocks all other
-// repairs meanwhile, so an unattended run only waits briefly. A run that a command has requested
-// waits longer, because a link that has just been restored may only be retried after 10 s. A
-// rebalance uses neither timeout, and waits as long as its moves would.
+// These constants say how long the janitor waits for a replication to connect. Waiting blocks all
+// other repairs, so automatic runs use the short timeout. A run that a user has requested waits
+// longer, because it can take 10 s until a failed connection is retried. A rebalance uses neither
+// timeout, and waits as long as its moves would.
 const (
 	connectTimeout        = 3 * time.Second
 	commandConnectTimeout = connectTimeout + 10*time.Second
@@ -171,7 +174,8 @@ const (
 // not started are refused.
 type Interrupt struct{}
 
-// errInterrupted refuses janitor runs because something more urgent has to be done.
+// errInterrupted is the error for janitor runs that an [Interrupt] has cancelled, whether they were
+// queued or had started.
 var errInterrupted = errors.New("the janitor was interrupted")
 
 type queuedRequest struct {
@@ -277,9 +281,9 @@ func (p *process) next(c *actors.Context) {
 // run stops waiting for unresponsive failed-over nodes, but otherwise continues.
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
-	// Check the identity of each member's engine, except on failed-over nodes whose engines have
-	// stopped. The agents of those nodes back off before they try the engine again. Waiting for
-	// them would delay this run, and with it the rebuild of each bucket's replicas.
+	// Check the identity of each member's engine. The arguments are the nodes to skip: failed-over
+	// nodes whose engines have stopped. Their agents back off before they try the engine again, and
+	// waiting for them would delay the repairs.
 	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
 	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
@@ -291,8 +295,8 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
 		// Also try to demote the copies on failed-over nodes that don't respond, because the
-		// request may still reach their agents. Skip that if the run is for particular buckets, or
-		// else a rebalance would wait for the timeout once per bucket.
+		// request may still reach their agents. This can take until a timeout, so skip it in
+		// requests for particular buckets. A rebalance makes one such request per bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -318,24 +322,23 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 }
 
 func (p *process) repair(ctx context.Context, request Request, bucket string, awaitStart func()) cluster.JanitorBucketReport {
-	// A repair writes a new epoch to the store. Periodic runs are too frequent for that, so they
-	// first check whether there is anything to repair.
+	// A full repair starts a new epoch, which costs a write to the store even if nothing is wrong.
+	// So the janitor's periodic runs first check whether there is anything to repair.
 	options := repair.Options{
 		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
 	if request.Reason == ReasonFailover && request.Unattended {
-		// After a failover, replicas can't be rebuilt until this run has ended. To save time, skip
-		// the repair if a quick check finds nothing to do. But always repair a bucket in which some
-		// vbuckets have no active, because only a full repair reports those as lost.
+		// After a failover, the rebuild of the replicas waits for the janitor. To save time, only
+		// repair the bucket if a quick check finds a problem. But always repair it if some vbuckets
+		// have no active, because the quick check doesn't report those as lost.
 		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil &&
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded {
-		// Wait for this bucket's turn now, so that the repair starts from the latest version of the
-		// bucket's document. Left to itself, the repair reads the document first and waits
-		// afterwards. That only pays off with OnlyIfNeeded, where it lets all buckets share the
-		// messages for their initial checks.
+		// Buckets are repaired in turn. The repair would read the bucket's document before it waits
+		// for its turn, which only helps the quick check of OnlyIfNeeded. So wait here, to let the
+		// repair start from the latest document.
 		awaitStart()
 	}
 	if request.Unattended {
@@ -451,9 +454,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
-	// If the bucket's maximum TTL was raised while these nodes weren't its servers, they may still
-	// have the old value, and would apply it to their new copies. So correct them now. They get any
-	// later raise like every other server.
+	// If the bucket's maximum TTL was raised before these nodes joined, they may still have the old
+	// value, and would apply it to their new copies. So correct them now.
 	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil {
 		return err
 	}
@@ -461,8 +463,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 }
 
 // shareManifest sends the collections manifest to the given servers, but only fails if a joining
-// node doesn't get it. A joining node may still have an outdated manifest, which would be taken for
-// a valid one once the node is part of the bucket.
+// node doesn't get it. Once a node has joined, any differences in its manifest may be merged into
+// the bucket's, so it must not bring an outdated one.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {
@@ -472,7 +474,8 @@ func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joi
 	return j.Publisher.ShareManifest(ctx, bucket, joining)
 }
 
-// readmit finds the old copies that can be reused.
+// readmit finds the vbucket copies that the joining nodes still have from earlier, and that needn't
+// be rebuilt. It returns the changes that put those copies back into their chains.
 func (j *Janitor) readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	if err := j.Workers.Start(ctx, doc.Name, joining); err != nil {
 		return nil, err

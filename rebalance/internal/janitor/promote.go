@@ -26,10 +26,9 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
 	if errors.As(held, new(*cluster.HalfBuilt)) {
-		// The promoted copy never finished its first backfill, and no other copy is complete
-		// either. Documents may be gone for good, so record a possible loss. A choice between
-		// conflicting copies needs no such record, because the rejected copies keep the changes
-		// that the chosen one lacks.
+		// No copy is complete, not even the one being promoted, which never finished its first
+		// backfill. Documents may be gone for good, so record a possible loss. Other promotions
+		// need no such record, because the copies that aren't chosen keep their changes.
 		doc, err := j.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return err
@@ -46,7 +45,9 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	return errors.Join(err, held)
 }
 
-// PromoteKept makes diverged copies active, and returns them. Nothing else may run meanwhile.
+// PromoteKept promotes copies that were kept outside their chains because they have changes that
+// the active lacks. It returns the promoted copies. No other operation may change the cluster
+// meanwhile.
 func (j *Janitor) PromoteKept(ctx context.Context, bucket string, request cluster.KeptPromotion) (cluster.Divergence, error) {
 	if _, err := j.Buckets.Get(ctx, bucket); err != nil {
 		return nil, err
@@ -135,8 +136,8 @@ func candidates(held error) (nodes []string) {
 	return nodes
 }
 
-// currentHold runs the janitor on a bucket. Its first result is why the janitor holds the vbucket,
-// which means leaving it unrepaired, or nil if it doesn't.
+// currentHold runs the janitor on a bucket. If the janitor leaves the given vbucket unrepaired, the
+// first result is the reason. Otherwise that result is nil.
 func (j *Janitor) currentHold(ctx context.Context, bucket string, vb uint16) (held, err error) {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {

@@ -32,9 +32,11 @@ const (
 	roomPerVBucket = 8 << 10
 )
 
-// reloadRefused periodically unloads the buckets that have refused to admit clients, so that they
-// are loaded again. It returns when ctx ends. It is independent of the janitor's runs, which may be
-// rare.
+// reloadRefused recovers the buckets that reject clients because their node's disk was full during
+// the warm-up. Only a new warm-up cures that, so reloadRefused periodically unloads them, and the
+// manager loads them again when it finds them missing.
+//
+// It runs until ctx ends, independently of the janitor's runs, which may be rare.
 func (p *process) reloadRefused(ctx context.Context) {
 	var due map[[2]string]time.Time // the next attempt, by bucket and node
 	for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), insync.WatchInterval, 0))) {

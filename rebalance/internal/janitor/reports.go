@@ -20,9 +20,9 @@ func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	}
 }
 
-// KV engines can't distinguish two managers whose stores are copies of each other, so each
-// manager's connections replace the other's. Only a newer map on the nodes shows which manager is
-// the current one.
+// Two managers whose stores are copies of each other use the same DCP connection names. An engine
+// closes a connection when another is opened with the same name, so the managers keep disconnecting
+// each other. Only a newer map on the nodes shows which manager is the current one.
 
 // withRival replaces all errors caused by another manager with one *[cluster.AnotherManagerError],
 // which comes first.

@@ -14,10 +14,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// SaveCopies saves all readable documents of a node's replicas of the given vbuckets. The replicas
-// keep their streams meanwhile. Changes that arrive during the save needn't be saved, because the
-// actives have them too. If the argument vbs is empty, SaveCopies only checks that saving is set
-// up.
+// SaveCopies writes all readable documents of a node's replicas of the given vbuckets to files,
+// before an operation that may destroy them. If no vbuckets are given, it only checks that saving
+// is set up.
+//
+// The replicas keep their streams meanwhile. Changes that arrive during the save may be left out,
+// because the actives have them too.
 func (j *Janitor) SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	tails, err := j.wholeCopies(ctx, doc, node, vbs)
 	if err != nil {
@@ -30,8 +32,8 @@ func (j *Janitor) SaveCopies(ctx context.Context, doc store.BucketDoc, node stri
 	return nil
 }
 
-// SaveOutside saves all readable documents of a node's copies that are no longer in their chains.
-// It is the counterpart of [Janitor.SaveCopies], and also works if the node is failed over. The
+// SaveOutside writes all readable documents of a node's copies to files, like [Janitor.SaveCopies],
+// but for copies that are no longer in their chains. It also works if the node is failed over. The
 // caller must ensure that nothing else changes the bucket meanwhile.
 func (j *Janitor) SaveOutside(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	if slices.Contains(doc.Servers, node) {
@@ -43,9 +45,10 @@ func (j *Janitor) SaveOutside(ctx context.Context, doc store.BucketDoc, node str
 	return j.SaveDiverged(ctx, doc, node, vbs...)
 }
 
-// Prune deletes the documents that a node can't read from its active copies of the given vbuckets,
-// and records how to restore them. The caller must first have saved the other nodes' copies of
-// these vbuckets, for example with [Janitor.SaveCopies].
+// Prune deletes the documents that a node can't read from its active copies of the given vbuckets.
+//
+// The caller must first have saved the other nodes' copies of these vbuckets to files, for example
+// with [Janitor.SaveCopies]. Prune records that the deleted documents may be found in those files.
 func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	tails, err := j.wholeCopies(ctx, doc, node, vbs)
 	if err != nil || tails == nil {

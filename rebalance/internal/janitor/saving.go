@@ -23,15 +23,12 @@ import (
 // the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
-// marks returns the store's record diverged/BUCKET, which was added in release 0.5. It has a
-// [diverged.Mark] for each copy whose diverged changes are being saved, or have been.
+// marks returns the store's record diverged/BUCKET, which was added in release 0.5. A copy gets a
+// [diverged.Mark] there when the janitor starts to save the changes that the active lacks.
 //
-// If the store is restored from a backup, the record can be wrong in two ways:
-//   - It may have outdated entries. These are harmless. An entry is ignored once the copy's high
-//     seqno has changed, and the copy only counts as saved if its history branch matches too.
-//   - It may lack recent entries. Usually those changes are just saved again. But an interrupted
-//     save leaves its copy in the replica state, and without its entry, that copy may be deleted
-//     unsaved.
+// After the store is restored from a backup, outdated marks are harmless, because they no longer
+// match their copies. A missing mark usually just repeats the save. But if the save was
+// interrupted, the unmarked copy looks like an ordinary replica, and may be deleted unsaved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }
@@ -78,7 +75,8 @@ func (s saver) send(ctx context.Context, node string, request workercmd.Save) (s
 	return saved, err
 }
 
-// Save saves changes, and records where.
+// Save writes the requested changes from a node's copies to files, and records the location of
+// those files in the store.
 func (s saver) Save(ctx context.Context, node string, request workercmd.Save) error {
 	p := s.parts
 	saved, err := s.send(ctx, node, request)

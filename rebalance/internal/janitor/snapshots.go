@@ -13,11 +13,12 @@ import (
 )
 
 // ReleaseSnapshots deletes the file snapshots that moves have left behind. No vbucket of the bucket
-// may be moving. A failure only wastes disk space until the next run, and is no reason to refuse a
-// rebalance.
+// may be moving. Failures are only logged, because they merely waste disk space until the janitor
+// tries again.
 func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
-	// Moves only copy files in buckets with full eviction, so no other bucket has file snapshots.
-	// Don't check the bucket's Copy setting too, because it may have been changed since the moves.
+	// Moves that transfer files require full eviction, so no other bucket has file snapshots.
+	// Whether the bucket is set to use such moves proves nothing, because that setting may have
+	// changed since.
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction {
 		return
 	}

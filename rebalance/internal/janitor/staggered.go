@@ -7,9 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// headStart is how long the repair of one bucket may delay the next. A repair can wait half a
-// minute for a link that hangs, and a restarted engine refuses the clients of each bucket until
-// that bucket has been repaired.
+// headStart is how long the repair of one bucket may delay the next. It is short because the next
+// bucket may be rejecting clients until it is repaired, while one repair can spend half a minute
+// waiting for a hung connection.
 const headStart = time.Second
 
 // repairStaggered repairs one bucket after the other, but doesn't let a slow repair hold up the

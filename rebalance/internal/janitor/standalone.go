@@ -37,18 +37,22 @@ func (e bucketExists) Is(target error) bool {
 	return target == cluster.ErrExists || target == store.ErrConflict
 }
 
-// standaloneBuckets finds standalone buckets on members, and takes them over.
+// standaloneBuckets finds the buckets that members were serving on their own, without a manager,
+// and turns them into buckets of the cluster.
 type standaloneBuckets struct {
 	*Parts
 	// mu is held while a bucket is being taken over. The field logged has, by bucket, the reason
 	// that was last logged for not taking the bucket over.
 	mu     sync.Mutex
 	logged map[string]string
-	// separate holds, by name, the buckets that have documents on members but cannot be taken over.
+	// separate holds, by name, the buckets that exist independently on several members, or on a
+	// member and in the cluster. The cluster can't adopt them, because their documents would have
+	// to be merged.
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
 }
 
-// takeAll takes over the members' standalone buckets, unless the cluster has them already.
+// takeAll adds to the cluster each bucket that a member has been serving without a manager, unless
+// the cluster already has a bucket of that name.
 func (b *standaloneBuckets) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
 	defer func() { b.separate.Store(&separate) }()
@@ -89,7 +93,8 @@ func (b *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) e
 	return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: slices.Sorted(maps.Keys(found)), Exists: true}
 }
 
-// Contested returns the members with documents that cannot be taken over, and why.
+// Contested returns the members that have data in a bucket of their own, which the cluster can't
+// adopt because another bucket has the same name. Each entry gives the reason.
 func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 	separate := b.separate.Load()
 	if separate == nil {
@@ -106,8 +111,9 @@ func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 // take turns a bucket that a member has been serving without a manager into a bucket of the
 // cluster, provided that it has documents. The caller must hold b.mu.
 //
-// Normally the bucket must have the configured number of vbuckets. If anySize is true, any number
-// is accepted, and a later request to create the bucket can still choose its other settings.
+// The janitor sets anySize when it acts on its own, without any settings from the user. The bucket
+// then keeps its number of vbuckets, and the user can supply the other settings later: see
+// [standaloneBuckets.TakeOrConfigure].
 func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := b.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
@@ -156,8 +162,8 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	}
 	b.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", node, "vbuckets", size)
 	b.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
-	// Publish the map before any vbucket moves away: a node that has a manager's map no longer
-	// admits clients by itself after a restart.
+	// Publish the map before any vbucket moves away. Until the node has a manager's map, it lets
+	// clients in by itself after a restart, and might serve vbuckets that have moved.
 	b.Buckets.TryPublish(ctx, doc.Name, b.Log.With("part", "janitor", "bucket", doc.Name))
 	return true, b.Workers.Start(ctx, doc.Name, doc.Servers)
 }
@@ -179,8 +185,8 @@ func checkTakeOver(config cluster.BucketConfig) error {
 	return nil
 }
 
-// find returns the published map of each member on which the bucket is standalone and has
-// documents.
+// find returns the members that serve the bucket without a manager, and have documents in it. It
+// maps each of them to the bucket configuration that the member gives to clients.
 func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
 	var ask []string
 	for _, node := range members {
@@ -204,8 +210,9 @@ func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []c
 	return found, err
 }
 
-// Check returns an error if a node has documents in a bucket that it serves without a manager, and
-// the cluster or another member has a bucket of the same name. The two buckets could not be merged.
+// Check returns an error if a node's own data would clash with the cluster's. That is so if the
+// node serves a non-empty bucket without a manager, under a name that the cluster or another member
+// uses too. Two such buckets can't be merged.
 func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 	for _, bucket := range b.Engines.StandaloneBuckets(node.Name) {
 		found, err := b.find(ctx, bucket, []cluster.Node{node})
@@ -223,10 +230,11 @@ func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 	return nil
 }
 
-// TakeOrConfigure handles a request to create a bucket that already exists. There are two cases:
-//   - A member is serving the bucket without a manager. The cluster then takes it over.
-//   - The cluster has the bucket. If the janitor has just taken it over, it gets the requested
-//     settings. Otherwise the request fails, because the name is in use.
+// TakeOrConfigure handles a request to create a bucket that a member was already serving without a
+// manager. The cluster adopts that bucket, with the requested settings.
+//
+// The janitor may have adopted the bucket before the request arrived, in which case only the
+// settings are applied. If the cluster has any other bucket of that name, the request fails.
 func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -241,8 +249,8 @@ func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.
 }
 
 // CheckName returns an error if a request to create a bucket would fail because the name is in use.
-// That is so if the cluster has such a bucket, unless the bucket was taken over and is still
-// waiting for its settings.
+// A bucket that the janitor has adopted from a node without a manager doesn't count until it has
+// been configured, because the request would supply its settings.
 func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error {
 	if _, err := b.Buckets.Get(ctx, bucket); err != nil {
 		return catalog.IgnoreNotFound(err)
@@ -253,8 +261,9 @@ func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error 
 	return bucketExists(bucket)
 }
 
-// configure applies the settings of a create request to a bucket that was taken over. For any other
-// bucket, it reports that the name is in use.
+// configure applies the settings of a create request to a bucket that the janitor has already
+// adopted from a node without a manager. Such a bucket has had no settings from the user yet. For
+// any other bucket, configure reports that the name is in use.
 func (b *standaloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
 	taken, err := b.Creator.TakenOver(ctx, config.Name)
 	if err != nil || !taken {
