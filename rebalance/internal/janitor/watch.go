@@ -78,8 +78,8 @@ func (j *Janitor) watch(ctx context.Context) error {
 	return group.Wait()
 }
 
-// recordPersistence lets the health monitor see whether the changes in a poll's answers reach the
-// disks.
+// recordPersistence passes the nodes' reports on their copies to the health monitor, which uses
+// them to detect disks that have stopped persisting writes.
 func (j *Janitor) recordPersistence(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time) {
 	if config, err := j.Creator.Config(ctx, bucket); err != nil || config.Kind == cluster.Ephemeral {
 		// An ephemeral bucket has no disk, so there is nothing to record. An error in reading the

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// History records the earlier modifications of a bucket's collections, as far as they are needed to
-// decide whether the next edit of a limit is safe. Its keys are collection IDs. A collection that
-// is known never to have been modified has no entry.
+// History records past changes of the maximum TTLs of a bucket's collections, as far as they are
+// needed to decide whether the next change is safe. Its keys are collection IDs. A collection whose
+// maximum TTL is known never to have changed has no entry.
 //
 // A History is stored as JSON. Its methods don't modify it, but return a new History.
 type History map[uint32]past
@@ -18,50 +18,47 @@ type past struct {
 	// Pending means that some copy may not have the collection's latest modification on disk. It is
 	// set before a modification is made, and only [History.Confirmed] clears it.
 	Pending bool `json:"pending,omitempty"`
-	// Raised means that one of the pending modifications may be a raise. While it is set, the next
-	// modification of the collection has to wait: see [History.MustWait].
+	// Raised means that some copy may not have persisted an increase of the collection's maximum
+	// TTL. While it is set, the next change of that TTL has to wait: see [History.MustWait].
 	//
 	// Invariant: Raised implies Pending.
 	Raised bool `json:"raised,omitempty"`
-	// Origins lists the maximum TTLs that the collection's creation event may carry in some
-	// vbucket, oldest first. The first is normally the value that the collection was created with.
-	// There can be more, because a vbucket that is flushed or recreated gets a new creation event,
-	// with the value of that moment.
+	// Origins lists the maximum TTLs that a new copy may start with, oldest first: see [origin].
+	// There can be several, because a flushed or recreated vbucket creates the collection anew,
+	// with its current maximum TTL.
 	//
-	// Invariant: no two origins have the same Limit, and there are at most [maxOrigins]. The
-	// default collection has no origins, because it has no creation event.
+	// Invariant: no two entries have the same Limit, there are at most [maxOrigins], and the
+	// default collection has none.
 	Origins []origin `json:"origins,omitempty"`
-	// Branches is a checksum of the vbuckets' histories, as passed to [History.After] when the
-	// collection's maximum TTL was last changed, or 0 if it was unknown. If the checksum differs at
-	// the next change, a vbucket may have been flushed or recreated in between. That vbucket then
-	// has a new creation event for the collection.
+	// Branches is the checksum that was passed to [History.After] at the last change of the
+	// collection's maximum TTL, or 0 if unknown. A different checksum at the next change means that
+	// a vbucket may have been flushed or recreated, which can add an [origin].
 	Branches uint32 `json:"branches,omitempty"`
 }
 
-// origin is a maximum TTL that a collection's creation event may carry in some vbucket. A new copy
-// learns that value first, before any later change of it.
+// origin is a maximum TTL that a new copy may start with. The copy takes it from the DCP event that
+// created the collection, and only learns of later changes afterwards.
 type origin struct {
-	// Limit is the own limit in seconds, 0 for no limit, or the constant [inherited].
+	// Limit is the collection's maximum TTL in seconds, 0 for none, or [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest maximum TTL that may have applied to the collection since it moved
-	// away from Limit, or 0 if it never has. It only includes settings that have since been
-	// replaced, not the current one, and it never decreases.
+	// Highest is the highest maximum TTL that may have applied to the collection after its initial
+	// one, Limit, or 0 if there was none. It doesn't include the current setting, and never
+	// decreases.
 	//
-	// If Highest is above Limit, the collection must not be set to Limit again. New copies would
-	// then apply that lower limit to documents that were written under the higher one.
+	// If Highest is above Limit, the collection must not return to Limit: see [History.Check].
 	Highest int64 `json:"highest,omitempty"`
 }
 
-// maxOrigins is how many origins are kept for a collection. Beyond that number, the second oldest
-// origin is dropped, so that the first origin and the latest ones remain.
+// maxOrigins limits how many [origin] values are kept for a collection. Beyond that number, the
+// second oldest is dropped, so that the first and the latest ones remain.
 const maxOrigins = 16
 
-// Unknown returns a cautious history for a bucket whose history was never recorded. It takes the
-// bucket's current maximum TTLs, and whether any of them has ever been raised.
+// Unknown returns a worst-case [History] for a bucket that has none recorded, given the bucket's
+// current maximum TTLs. It assumes that some copy lacks the latest setting of each collection that
+// has its own maximum TTL.
 //
-// If so, it assumes that every collection's maximum TTL was raised, and that some vbucket copy
-// hasn't received that change yet. If not, it only assumes that some copy may lack the latest
-// setting of each collection that has its own maximum TTL.
+// If the caller says that a maximum TTL was ever raised, Unknown assumes that every collection has
+// an increase that some copy lacks.
 func Unknown(l Limits, raised bool) History {
 	h := History{}
 	for id := range l.exists {
@@ -72,13 +69,11 @@ func Unknown(l Limits, raised bool) History {
 	return h
 }
 
-// AfterRestore returns a cautious version of a history that comes from an outdated store, such as a
-// restored backup. The argument has the maximum TTLs from that same store.
+// AfterRestore returns a worst-case version of a [History] that comes from an outdated store, such
+// as a restored backup. The argument has the maximum TTLs from the same store.
 //
-// Any of them may have been raised since the backup was made. So the result assumes two things
-// about every collection:
-//   - Its maximum TTL was raised, and some vbucket copy hasn't received that change yet.
-//   - Its DCP creation event may carry the maximum TTL from the backup: see [origin].
+// Those TTLs may have been raised since the backup. So the result assumes that every collection has
+// an increase that some copy lacks, and that new copies may start with the TTL from the backup.
 func (h History) AfterRestore(l Limits) History {
 	after := History{}
 	for id := range l.exists {
@@ -92,22 +87,23 @@ func (h History) AfterRestore(l Limits) History {
 	return after
 }
 
-// ceiling returns the highest maximum TTL that can apply to a collection with the given setting,
-// whatever the bucket's maximum TTL is. For an explicit limit, that is the limit itself. It is
-// [Unlimited] if the collection is exempt, or if it inherits from the bucket, which might have no
-// limit.
+// ceiling returns the highest maximum TTL that a collection with the given setting can have. A
+// collection that inherits the bucket's maximum TTL counts as [Unlimited], because the bucket might
+// have none.
 func ceiling(own int64) int64 { return Limits{}.resolve(own) }
 
 // Check returns an error if changing the maximum TTLs from the first set to the second would make
-// new copies expire documents too early. It enforces rules 3 and 4 of the package documentation:
-//   - A collection must not return to the limit that it was created with, after it has had a higher
-//     one.
-//   - The default collection must not have a higher limit than the bucket.
+// new copies expire documents too early:
+//   - A collection must not return to its initial limit after a higher one. New copies would apply
+//     the initial limit to the documents written in between.
+//   - The default collection must not have a higher limit than the bucket. New copies start by
+//     applying the bucket's limit to that collection.
 //
-// If the second rule is already violated, Check only refuses an edit that leaves it violated and
-// could make matters worse, by lowering the bucket's limit or changing the default collection's.
+// See rules 3 and 4 in the package documentation.
 func (h History) Check(now, next Limits) error {
 	modified := now.Modified(next)
+	// If the default collection already has a higher limit than the bucket, only refuse the edits
+	// that could make matters worse.
 	if next.ShortenNewCopies() && (next.resolve(inherited) < now.resolve(inherited) || slices.Contains(modified, defaultCollection)) {
 		return errors.New("the default collection can't have a higher maximum TTL than the bucket, or be exempt, " +
 			"because new copies would apply the bucket's limit to its documents; limit the other collections instead of the bucket")
@@ -123,8 +119,8 @@ func (h History) Check(now, next Limits) error {
 	return nil
 }
 
-// unusedAbove returns the lowest maximum TTL above the given one that none of the collection's
-// creation events can carry. That value is safe to suggest to the operator.
+// unusedAbove returns the lowest maximum TTL above the given one that isn't in p.Origins.
+// [History.Check] suggests it to the operator in place of a value that it refuses.
 func (p past) unusedAbove(limit int64) int64 {
 	for {
 		limit++
@@ -134,31 +130,29 @@ func (p past) unusedAbove(limit int64) int64 {
 	}
 }
 
-// MustWait reports whether an edit of the maximum TTLs has to wait until all copies have the
-// earlier edits on disk. The arguments now and next have the limits before and after the edit.
-// There are two reasons to wait:
-//   - The edit changes the limit of a collection whose earlier raise may not have reached all
-//     copies. The new change would replace the raise in the DCP streams, so a copy that lags would
-//     never apply the raise.
-//   - The edit lowers the bucket's limit below that of a collection whose last change may not have
-//     reached all copies. In a copy that lacks that change, the collection may still inherit the
-//     bucket's limit, and would get the new, lower one.
+// MustWait reports whether changing the maximum TTLs from the first set to the second has to wait
+// until all copies have persisted the earlier changes. Without the wait, a lagging copy could apply
+// too low a limit, and expire documents early.
 func (h History) MustWait(now, next Limits) bool {
 	bucket := next.resolve(inherited)
 	for id, p := range h {
+		// In a lagging copy, the collection may still inherit the bucket's limit, and would get the
+		// new, lower one.
 		if p.Pending && bucket < now.resolve(inherited) && bucket < next.Effective(id) {
 			return true
 		}
 	}
+	// A new change replaces an earlier increase in the DCP streams. A lagging copy would miss the
+	// increase, and apply the old limit to the documents written in between.
 	return slices.ContainsFunc(now.Modified(next), func(id uint32) bool { return h[id].Raised })
 }
 
-// After returns the history that results from an edit, which is described by the first two
-// arguments as for [History.Check]. The caller stores the result before making the edit. The result
-// is also valid if the edit then fails, because it only records what may have happened.
+// After returns the [History] that results from changing the maximum TTLs from the first set to the
+// second. The caller stores the result before making the change. The result stays valid if the
+// change fails.
 //
-// The argument branches is a checksum of the vbuckets' histories. It must change whenever a vbucket
-// is flushed or recreated. Pass 0 if it is unknown.
+// The last argument is a checksum that must change whenever a vbucket is flushed or recreated, or 0
+// if unknown. Such a vbucket creates its collections anew, with their current maximum TTLs.
 func (h History) After(now, next Limits, branches uint32) History {
 	after := History{}
 	for id, p := range h {
@@ -178,15 +172,11 @@ func (h History) After(now, next Limits, branches uint32) History {
 	return after
 }
 
-// leave updates the collection's history when its maximum TTL is about to change. It takes the old
-// maximum TTL, and the checksum described at [History.After].
-//
-// The old value is added to p.Origins if some vbucket's creation event for the collection may carry
-// it. That is the case at the collection's first change. It is also the case if a vbucket may have
-// been flushed or recreated since the previous change, because the checksum differs or is unknown.
-//
-// In all other entries of p.Origins, leave raises [origin].Highest to cover the old value.
+// leave records that the collection is about to give up the given maximum TTL. The second argument
+// is the checksum described at [History.After].
 func (p *past) leave(own int64, branches uint32) {
+	// New copies may start with the old value if this is the collection's first change, or if a
+	// vbucket may have been flushed or recreated since the previous change.
 	isNewOrigin := branches == 0 || branches != p.Branches
 	p.Branches = branches
 	p.Origins = slices.Clone(p.Origins)
@@ -216,9 +206,9 @@ func (h History) IsPending() bool {
 	return false
 }
 
-// Confirmed returns the history to store once all copies are known to have all modifications on
-// disk. Nothing is pending in the result. The origins remain, because the creation events still
-// carry them.
+// Confirmed returns the [History] to store once all copies have persisted all changes of the
+// collections' maximum TTLs. The result keeps each [origin], because new copies may still start
+// with those values.
 func (h History) Confirmed() History {
 	confirmed := History{}
 	for id, p := range h {

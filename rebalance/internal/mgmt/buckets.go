@@ -117,8 +117,8 @@ func (e Engine) info() nodeInfo {
 	return nodeInfo{Hostname: e.Addr, Status: status, Version: e.Stats["version"], Services: []string{"kv"}}
 }
 
-// readSettings takes the settings from an engine's statistics. Embedded nodes report no eviction
-// policy, because they evict nothing.
+// readSettings takes the settings from an engine's statistics. An engine that reports no eviction
+// policy is taken to evict nothing.
 func (b *bucketInfo) readSettings(stats map[string]string) {
 	eviction := stats["ep_ephemeral_full_policy"]
 	if b.Type = clientValues[stats["ep_bucket_type"]]; b.Type == persistent {

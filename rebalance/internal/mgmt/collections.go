@@ -14,13 +14,14 @@ import (
 )
 
 // Collections is a [Source] that also manages scopes and collections. With a plain [Source],
-// clients can use collections but not change them here. If there is no such bucket, errors wrap
-// store.ErrNotFound.
+// clients can use collections, but can't change them through the [Server].
+//
+// If the bucket doesn't exist, the methods return an error that wraps store.ErrNotFound.
 type Collections interface {
 	// Manifest returns the newest manifest of a bucket.
 	Manifest(ctx context.Context, bucket string) (collections.Manifest, error)
-	// Change is like [collections.Change], and takes [collections.ChangeTimeout] at most. An edit
-	// that changes nothing sends the manifest to the nodes that lack it.
+	// Change is like [collections.Change], and takes [collections.ChangeTimeout] at most. Even if
+	// the edit changes nothing, Change sends the manifest to the nodes that lack it.
 	Change(ctx context.Context, bucket string, by Author, edit collections.Edit) (uid uint64, err error)
 	// MayChange checks that a user is allowed to change the bucket's collections. The caller has
 	// already checked that the user may read the bucket. MayChange fails with [ErrNoAccess] if the
@@ -34,9 +35,9 @@ type Author int
 const (
 	// Application is the author of ordinary changes, which an SDK or an operator requests.
 	Application Author = iota
-	// Restore is the author of changes that restore a backup. It may use the names that are
-	// reserved for the system, and isn't bound by the rules for maximum TTLs. Because of those
-	// powers, the user who restores needs the privilege to send manifests to the engines.
+	// Restore marks a change that restores a backup. Such a change may use reserved system names,
+	// and is exempt from the rules for maximum TTLs. It therefore requires the privilege to send
+	// manifests to the engines.
 	Restore
 )
 
@@ -110,8 +111,8 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request, by Author, edit 
 	return s.manifests.Change(r.Context(), r.PathValue("bucket"), by, edit)
 }
 
-// changing returns a handler that makes the edit in a request, and answers with the new uid once
-// the nodes have it.
+// changing returns a handler that parses a request into an edit of the collections, and applies
+// that edit. The response has the uid of the resulting manifest.
 func (s *Server) changing(by Author, parse func(http.ResponseWriter, *http.Request) (collections.Edit, error)) http.HandlerFunc {
 	return s.withQueueing(func(w http.ResponseWriter, r *http.Request, bucket string) {
 		err := s.mayChange(r, bucket, by)

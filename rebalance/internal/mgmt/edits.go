@@ -17,9 +17,8 @@ func restoreEdit(w http.ResponseWriter, r *http.Request) (collections.Edit, erro
 	body.DisallowUnknownFields()
 	err := body.Decode(&change)
 	return func(m *collections.Manifest) error {
-		// Apply skips the scopes and collections that can't be added, and returns a list of them.
-		// That list isn't passed on, because the client that restores the backup finds out by
-		// itself what is missing.
+		// Ignore the list of scopes and collections that Apply couldn't create. The client can tell
+		// from the resulting manifest which ones are missing.
 		_, err := change.Apply(m)
 		return err
 	}, err

@@ -43,6 +43,6 @@ var (
 	ErrNoAccess = errors.New("no such bucket")
 )
 
-// noBucket is the answer for [ErrNoAccess]. The Go SDK recognises a missing bucket by
-// the first words.
+// noBucket is the response text for a bucket that doesn't exist, or that the user may not read. The
+// Go SDK recognises a missing bucket by the first words.
 const noBucket = "resource not found: no such bucket"

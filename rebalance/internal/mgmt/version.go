@@ -12,8 +12,8 @@ import (
 // This file reports the engines' version. DCP connectors request that version before they open a
 // stream, and fail if they don't get it.
 
-// errSilent means that no engine has answered. Clients must retry, because a guessed version could
-// be wrong.
+// errSilent means that no engine has reported the information that a client asked for, such as the
+// server version. The client has to retry.
 var errSilent = errors.New("no node answers")
 
 // version returns the version of the oldest engine, since clients use the same features

@@ -14,8 +14,8 @@ import (
 // have to persist. Such a move can be parked, so that other moves start meanwhile: see "Parked
 // moves" in the package documentation.
 
-// A move first checks what it is waiting for after firstDiskCheck. The interval then doubles, up to
-// lastDiskCheck.
+// While a move waits for its copies to persist a seqno, it polls how much they have received. The
+// interval starts at firstDiskCheck, and doubles up to lastDiskCheck.
 const (
 	firstDiskCheck = 50 * time.Millisecond
 	lastDiskCheck  = time.Second
@@ -28,28 +28,21 @@ type diskWait struct {
 	seqno uint64
 	// interval is the time until the next check, or 0 if no more checks are needed.
 	interval time.Duration
-	// received lists the nodes that are known to have received all changes up to that seqno. They
-	// may not have persisted them yet.
+	// received lists the nodes that are known to have received all the changes that they must
+	// persist.
 	received []string
 }
 
-// seqnoToPersist returns the seqno that the move's copies must persist before the move continues,
-// given the old active's current seqnos. Normally that is the old active's high seqno.
+// seqnoToPersist returns the seqno that the move's copies must persist before the move continues.
+// Normally that is the old active's current high seqno.
 //
-// A handover, which moves the actives off a node that is about to stop, can use a lower seqno: the
-// high seqno from when the handover began. This saves time, because the buckets are handed over one
-// after the other, but share the disks. Once the disks have persisted everything from before the
-// handover, no bucket has to wait for them again. It is as safe as if all the moves had begun to
-// wait at the start of the handover, and had then been queueing for their takeover.
-//
-// The lower seqno is only used for swaps, which merely reorder a chain. Even a swap uses the
-// current high seqno in two cases:
-//   - Its vbucket has had a durable write since the handover began. The new chain didn't have to
-//     confirm that write.
-//   - One of its disks hasn't been seen to persist anything lately: see [Mover.ShareWait]. Such a
-//     disk might persist the lower seqno, and nothing after it.
+// When a node is about to stop, a move that only reorders a chain can use the high seqno from the
+// start of the node's handover: see [Mover.ShareWait]. All buckets share the disks, so one wait
+// then serves them all.
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
+	// The earlier seqno isn't enough if there has been a durable write since, because the new chain
+	// didn't have to confirm that write.
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
 	if p.isSwap() && was.State == mcbp.VBucketActive && was.UUID != 0 && unchanged {
 		return min(was.HighSeqno, now.High)
@@ -57,23 +50,21 @@ func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	return now.High
 }
 
-// ShareWait shortens the wait for the disks during a handover, which moves the actives off a node
-// that is about to stop. The swaps that start from now on only wait until the writes from before
-// the handover are on disk: see [Plan.seqnoToPersist].
+// ShareWait speeds up moving the actives off a node that is about to stop. Normally each move waits
+// until its copies have persisted the latest writes. After ShareWait, a move that only reorders a
+// chain usually just waits for the writes in the given snapshot of the nodes' copies.
 //
-// The argument earlier has the nodes' copies as they were when the handover began. The argument
-// flushing lists the nodes that have been seen to persist changes. A swap only gets the shorter
-// wait if all the nodes that it waits for are in that list.
+// The list names the nodes whose disks are making progress: see [Flushing]. A move that waits for
+// any other node still waits for the latest writes.
 func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string) {
 	m.earlier, m.flushing = earlier, flushing
 }
 
-// earlierOf returns the value for [Plan].earlier: the state of the vbucket's active copy at the
-// start of the handover. With that state, the move only waits until the writes from before the
-// handover are on disk.
+// earlierOf returns the vbucket's active copy from the snapshot that was passed to
+// [Mover.ShareWait].
 //
-// That shortcut requires that all the move's disks have been seen working. If one hasn't, earlierOf
-// returns the zero value, which makes the move wait for all writes.
+// It returns the zero value unless all nodes that the move waits for have been seen to persist
+// changes. A stalled disk might have the writes from the snapshot, and yet persist no later ones.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	if len(exclude(p.persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]
@@ -114,9 +105,9 @@ func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
 	return append(effects, m.timer(DiskCheck, "", firstDiskCheck))
 }
 
-// checkDisks runs periodically while the move waits for its copies to persist a seqno. It asks
-// their nodes how much they have received, to find out whether only the disks are still behind. It
-// sends no new queries while earlier ones are unanswered.
+// checkDisks runs periodically while the move waits for the vbucket's copies to persist a seqno. It
+// asks their nodes how much they have received. Once no data is in transit, the move reports
+// [AwaitsDisk], so that other moves can start.
 func (m *Machine) checkDisks() []Effect {
 	d := &m.waits.disk
 	if d.interval == 0 {
@@ -151,14 +142,11 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	return []Effect{AwaitsDisk{}}
 }
 
-// leavesDisksToBarrier reports whether the move may skip the first of its two waits for the disks.
-// A move normally waits once in the step "persist", and again in the later step "barrier". In a
-// handover, a move that only reorders a chain ends the step "persist" as soon as the copies have
-// received the data, provided that its barrier is still to come.
+// leavesDisksToBarrier reports whether the move may skip its wait for the disks in
+// [cluster.StepPersist], to save time when a node is about to stop.
 //
-// This endangers no write, because the barrier waits for a later seqno on the same disks. The first
-// wait only keeps durable writes from being delayed by a copy that is still persisting its
-// backfill, and such a delay costs less than missing the handover's deadline.
+// This endangers no write, because [cluster.StepBarrier] waits for a later seqno on the same disks.
+// At worst, a copy that is still persisting its backfill delays durable writes.
 func (m *Machine) leavesDisksToBarrier() bool {
 	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }

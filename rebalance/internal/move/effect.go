@@ -20,7 +20,8 @@ type (
 		ID      int
 		Node    string
 		Command workercmd.Command
-		// Next is the node's next command if this one succeeds, or nil if that is not known yet.
+		// Next is the command that will follow if Command succeeds, or nil if unknown. Announcing
+		// it saves a round trip: see [workercmd.Ahead].
 		Next workercmd.Command
 	}
 	// Commit puts the new chains into the map, provided that the map still has the old chains. Its
@@ -29,14 +30,15 @@ type (
 		ID    int
 		Plans []Plan
 	}
-	// OfMove wraps an effect of one move in a [Set]. A move's requests are never wrapped, because
-	// the set combines the requests of all its moves, and sends them itself. Each move reports its
-	// outcome in a wrapped [Finished], so the set's own Finished is empty.
+	// OfMove wraps an effect of one move in a [Set], such as that move's [Finished]. The Set's own
+	// Finished is empty.
+	//
+	// An [Ask] or a [Commit] is never wrapped, because the Set combines those of all its moves.
 	OfMove struct {
 		VB     uint16
 		Effect Effect
 	}
-	// Downloading reports that a target of the "files" step has received more bytes.
+	// Downloading reports that a node has downloaded more of the vbucket's data file.
 	Downloading struct{}
 	// Copied reports how the "files" step has ended for one node. Either Bytes is the size of the
 	// files that the node has loaded, or Failure says why the node will get its documents by DCP
@@ -51,8 +53,8 @@ type (
 	// AwaitsDisk reports that the move is only waiting for disks: its copies have received all the
 	// changes that they must persist, but haven't written them yet.
 	AwaitsDisk struct{}
-	// Ready reports that a move which has reported [AwaitsDisk] has finished waiting for its disks.
-	// The move now pauses until the caller calls [Machine.Proceed].
+	// Ready reports that the wait announced by [AwaitsDisk] is over. The move pauses until the
+	// caller calls [Machine.Proceed], because many takeovers at once would slow each other down.
 	Ready struct{}
 	// SetTimer starts a timer, whose expiry is reported to [Machine.Fired]. It replaces any timer
 	// with the same kind and node.

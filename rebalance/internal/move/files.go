@@ -71,8 +71,8 @@ func (m *Machine) handleFilesAnswer(r request, value any, err error) (effects []
 	return effects
 }
 
-// targetAnswered handles a reply from a node that is downloading the vbucket's data file, and
-// returns that node's next command, if any.
+// targetAnswered handles a reply from a node that is downloading the vbucket's data file. The
+// result includes the next command to send to that node, if any.
 func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 	d := m.downloads[r.node]
 	done := func(why string) []Effect { return []Effect{m.copyResult(r.node, why), m.watchdog(), m.release(r.node)} }

@@ -26,10 +26,9 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	switch {
 	case p.swapsTwoCopies(): // the replica exists, but it may lag
 		steps = []cluster.Step{cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
-	// The steps "topology" and "barrier" protect durable writes that are acknowledged during the
-	// move. They can be skipped if the active stays, and the old chain has too few copies to form a
-	// majority, as after a failover. Such a chain can't acknowledge any more durable writes, so the
-	// step "persist" has already given the new copies all acknowledged ones.
+	// Add the steps that protect durable writes that are acknowledged during the move. They aren't
+	// needed if the active doesn't move and the old chain has no majority, because such a chain
+	// can't acknowledge durable writes.
 	case p.hasOldMajority(), p.MovesActive():
 		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
@@ -111,10 +110,9 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// Hand these streams over to the node's replication manager, so that it reopens them if
-		// they are lost. The move may have opened them itself, as their owner, and only a stream's
-		// owner may reopen it. Requesting them again with a token that names no owner ends that
-		// ownership, and doesn't interrupt streams that are open.
+		// Request the streams without naming an owner, so that the node's replication manager
+		// reopens them if they are lost. This gives up any ownership that the move has, and doesn't
+		// interrupt open streams.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -144,8 +142,8 @@ var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepState:    {cluster.StepOpen},
 }
 
-// next returns the command that a node may run as soon as it has done its part of the current step.
-// It returns nil if the node has to wait for the other nodes first.
+// next returns the command that will follow the node's command of the current step. It returns nil
+// if the node has to wait for the other nodes in between.
 func (m *Machine) next(node string) workercmd.Command {
 	for _, step := range ahead[m.step()] {
 		for _, r := range m.requests(step) {
@@ -173,14 +171,12 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost handles a race: a stream may end before its consumer has even replied to the request
-	// that opened it. The map holds the cause of the stream's end, by consumer, until that reply
-	// arrives. The move then fails with that cause.
+	// The field lost records, by consumer, why a stream ended while the request to open it was
+	// still unanswered. When the answer arrives, the move fails with that error.
 	lost map[string]error
-	// reopen is the set of consumers whose stream has ended before the step "stream" began. That is
-	// possible because a consumer may open its stream early, to save a round trip: see [ahead].
-	// When the step then requests the stream, the consumer replies with the outdated result of the
-	// early attempt. So the step has to repeat its request to these consumers.
+	// reopen is the set of consumers that opened their stream ahead of time (see [ahead]), and lost
+	// it before the move requested it. Such a consumer answers the request with the saved result of
+	// its early attempt, so the move has to ask twice.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
@@ -298,8 +294,9 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
 	case errors.Is(err, context.DeadlineExceeded):
-		// The query may be queued behind a command that waits for a slow disk. The health checks
-		// detect a dead node, and the watchdog detects a hang.
+		// Retry a backfill query that times out, because it may just be queued behind a command
+		// that waits for a slow disk. The health checks detect a dead node, and the watchdog
+		// detects a hang.
 		if query, ok := r.command.(workercmd.ReadBackfill); ok {
 			return []Effect{m.timer(Poll, query.Consumer, lastPoll)}
 		}
@@ -438,9 +435,8 @@ func (m *Machine) handleProbeAnswer(node string, value any, err error) []Effect 
 	return append(effects, m.noteReceived(node, has)...)
 }
 
-// handleStall handles a step that makes no progress, usually by failing the move. The move
-// continues if it can fall back from files to DCP, or if all that remains is to delete copies,
-// which are then reported as leftovers.
+// handleStall handles a step that makes no progress, usually by failing the move. A stalled file
+// transfer falls back to DCP instead, and a stalled deletion leaves the copy behind and reports it.
 func (m *Machine) handleStall() []Effect {
 	after := m.limits.of(m.step())
 	if m.step() == cluster.StepFiles {
@@ -488,9 +484,11 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	return m.fail(Failure{Why: StreamLost, Node: consumer, Err: cause})
 }
 
-// Stop ends the move. If its switch has begun, the move completes instead, which doesn't take long.
-// The exception is a move whose switch is waiting for a stream that the producer refuses for lack
-// of memory. That wait could be long, so such a move ends too.
+// Stop cancels the move, unless the new active or the new chain may already be in use. In that case
+// the move runs to completion, which doesn't take long.
+//
+// A move is always cancelled if it is waiting for a producer that is short of memory, because that
+// wait could be long.
 func (m *Machine) Stop() []Effect {
 	if m.over || (m.isSwitching() && !m.waits.isPostponed()) {
 		m.stopping = true
@@ -499,10 +497,11 @@ func (m *Machine) Stop() []Effect {
 	return m.fail(Failure{Why: Stopped})
 }
 
-// Abort reverts the move, or returns false if it is too late for that. The bucket's other moves
-// continue, so the janitor doesn't get to clean up after this one. The move itself therefore undoes
-// every change that clients and replications would notice. An aborted move ends with a [Failure].
-// Abort may be called again.
+// Abort reverts the move, or returns false if it is too late for that. An aborted move ends with a
+// [Failure]. Abort may be called again.
+//
+// The move itself undoes every change that clients and replications would notice, because the
+// janitor can't clean up while the bucket's other moves are running.
 func (m *Machine) Abort() ([]Effect, bool) {
 	if m.aborted {
 		return nil, true

@@ -13,9 +13,9 @@ import (
 // @ns_server: with "temporary failure" up to the quota, and with "no memory" above it. The shortage
 // is usually temporary, so a move retries the request until the step's watchdog fires.
 
-// refusal is a producer's last refusal of a stream. The field id is the ID of the refused request,
-// which counts as unanswered until it is repeated. The field pause is the delay before the request
-// is repeated.
+// refusal is a producer's last refusal of a stream. The field id identifies the refused request,
+// and pause is the delay before the retry. Until then the request stays in [waits].open, so that
+// the step doesn't end.
 type refusal struct {
 	id       int
 	producer string
@@ -53,8 +53,8 @@ func shortOfMemory(command workercmd.Command, err error) string {
 	return ""
 }
 
-// postpone schedules the next attempt of a refused request. That is not progress, so the watchdog
-// keeps running.
+// postpone schedules the next attempt of a refused request. It doesn't reset the step's timeout, so
+// a move that keeps being refused eventually fails.
 func (m *Machine) postpone(id int, consumer, producer string, err error) []Effect {
 	if m.stopping {
 		return m.fail(Failure{Why: Stopped})

@@ -13,25 +13,20 @@ import (
 // Mover decides which moves of a bucket run together: see "When a move starts" in the package
 // documentation.
 //
-// The first failure ends all moves, and is reported as the cause. The workers may still be running
-// commands of the other moves at that time. The mover needn't wait for those commands, because each
-// worker finishes its commands before it accepts the next epoch.
+// The first failure ends all moves, and is reported as the cause. The mover doesn't wait for their
+// outstanding commands, because each worker finishes those before it accepts commands from the next
+// operation.
 type Mover struct {
 	schedule *schedule.Schedule
 	limits   schedule.Limits
 	// plans has the moves that haven't ended. inFlight has those of them that have started.
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits how many moves may be in their final steps at once. It counts the
-	// moves in flight, except those that are still backfilling, or are parked while they wait for a
-	// disk.
+	// mostAfterBackfill limits how many moves may be past their backfill at once, not counting
+	// those that wait for a disk. If the store stops answering, these moves can't update the map
+	// after their takeovers, and clients can't find their vbuckets.
 	//
-	// The limit matters if the store stops answering. All of these moves then get stuck after their
-	// takeovers, unable to update the map. Clients can't find their vbuckets, because only the new
-	// actives serve them, and the map still names the old actives.
-	//
-	// The same number also limits the queue of moves that wait for [Proceed], and the size of a
-	// normal batch of swaps.
+	// It also limits the length of [parking].ready, and the batches of [Mover.nextSwaps].
 	mostAfterBackfill int
 	parked            parking
 
@@ -54,27 +49,25 @@ type Mover struct {
 	// sizes estimates whether the vbuckets are nearly empty. If they are, up to mostSmall backfills
 	// may run at a time.
 	//
-	// mostSmall also applies, whatever the size of the vbuckets, when moves resume after waiting
-	// for their disks. It then limits how many moves on one node may be in their final steps: see
-	// [Mover.proceed].
+	// [Mover.nextMoves] also uses mostSmall as the per-node limit for [Mover.proceed].
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a
 	// copy.
 	onlySwaps bool
-	// These two fields choose the sizes of the batches of swaps after [Mover.Hurry] was called, and
-	// are nil until then. The field starts is for batches of swaps that have yet to start. The
-	// field switches is for batches of swaps that have finished waiting for their disks, and are
-	// ready for their takeover.
+	// These two fields size the batches of [Mover.nextSwaps], and are nil until [Mover.Hurry] is
+	// called. The first is for new moves, and the second for moves that are ready for their
+	// takeover.
 	starts, switches *urgentBatch
-	// The field earlier has the nodes' copies as they were when a handover began, and the field
-	// flushing lists the nodes that have been seen to persist changes. [Mover.ShareWait] sets both.
+	// These fields hold the arguments of [Mover.ShareWait], which let moves wait for fewer writes
+	// to be persisted.
 	earlier  map[string]workercmd.Copies
 	flushing []string
 
 	// inSet means that the moves in flight, if any, run together as one [Set].
 	inSet bool
-	// began and now are the times of the first and the latest call of [Mover.Carried].
+	// These fields hold the mover's start time and the current time. The mover has no clock, so
+	// [Mover.Carried] supplies both.
 	began, now time.Time
 }
 
@@ -97,10 +90,9 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	return m
 }
 
-// withParked adjusts the user's limits for package schedule. If the user hasn't limited the number
-// of moves per node, it sets that limit to [mostParked], which is much higher than the schedule's
-// default. The schedule can't tell which moves are only waiting for a disk, so under its default
-// those moves would keep new ones from starting.
+// withParked sets the limit on moves per node to [mostParked], unless the user has set one. Package
+// schedule counts even the moves that are only waiting for a disk, so with its low default they
+// would keep new moves from starting.
 func withParked(l schedule.Limits) schedule.Limits {
 	if l.MovesPerNode <= 0 {
 		l.MovesPerNode = mostParked
@@ -115,7 +107,7 @@ type (
 	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or
 	// [Mover.Failed].
 	Start struct{ Plan Plan }
-	// StartSet starts moves as a [Set]. Each reports its result like a single move.
+	// Proceed answers [Mover.Ready]: the move may put its new chain into use.
 	StartSet struct{ Plans []Plan }
 	// Proceed answers [Mover.Ready]: the move may begin its switch.
 	Proceed struct{ VB uint16 }
@@ -160,7 +152,7 @@ const (
 	MoveAborted AbortAnswer = iota
 	// NotMoving means that the vbucket has no move, or that its move is done.
 	NotMoving
-	// TooLate means that the switch has begun.
+	// TooLate means that the move can't be aborted, because its new chain may already be in use.
 	TooLate
 	// MoverOver means that there was nothing left to abort, because all of the bucket's moves have
 	// already ended or are being stopped.
@@ -197,8 +189,8 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	return m.checkLater(effects)
 }
 
-// nextMoves first resumes the moves that have finished waiting for their disks, and then starts new
-// moves. It stops as soon as m.mostAfterBackfill moves are in their final steps.
+// nextMoves resumes the moves that are queued for [Proceed], and then starts new moves, as far as
+// m.mostAfterBackfill allows.
 func (m *Mover) nextMoves() []MoverEffect {
 	room := func() int { return m.mostAfterBackfill - (m.running() - len(m.backfills)) }
 	effects := m.proceed(m.mostSmall, room())
@@ -212,7 +204,8 @@ func (m *Mover) mayStart() bool {
 	return !m.paused && len(m.parked.all) < mostParked && len(m.parked.ready) < m.mostAfterBackfill
 }
 
-// start starts a set, or else single moves. No move starts while a set is running.
+// start starts a [Set] of moves if [Mover.chooseSet] finds one, and otherwise starts moves
+// individually. Nothing starts while a Set is running.
 func (m *Mover) start() []MoverEffect {
 	if m.inSet && len(m.inFlight) > 0 {
 		return nil
@@ -274,8 +267,8 @@ func (m *Mover) choose() (starts []schedule.Move) {
 	}
 }
 
-// chooseSmall returns additional moves that may exceed the default limit on backfills, because the
-// vbuckets are nearly empty. A limit that the user has set is never exceeded.
+// chooseSmall returns moves to start beyond the default limit on backfills, if the vbuckets are
+// nearly empty. It never exceeds a limit that the user has set.
 func (m *Mover) chooseSmall() []schedule.Move {
 	room := m.mostSmall - len(m.backfills)
 	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
@@ -357,7 +350,8 @@ func (m *Mover) Aborted(vb uint16) []MoverEffect {
 	return m.next(append(m.answerAborting(vb, MoveAborted, nil), m.progress())...)
 }
 
-// unschedule tells the schedule that a move is done or aborted.
+// unschedule tells the schedule that a move is done or aborted. The moves of a [Set] bypass the
+// schedule, which still lists them as not started, so they are cancelled there.
 func (m *Mover) unschedule(vb uint16) {
 	if m.inSet {
 		m.schedule.Cancel(int(vb))
@@ -387,7 +381,7 @@ func (m *Mover) remove(vb uint16) bool {
 	return true
 }
 
-// Fail ends all moves for a reason that no move reported.
+// Fail ends all moves because of an error that arose outside them.
 func (m *Mover) Fail(err error) []MoverEffect {
 	if m.over || m.stopping != nil {
 		return nil
@@ -418,8 +412,8 @@ func (m *Mover) Pause(paused bool) []MoverEffect {
 	return m.next()
 }
 
-// Abort removes a move from the plan, or asks it to abort if it is in progress: only the move knows
-// whether its switch has begun.
+// Abort removes a move from the plan. If the move is in progress, Abort asks the move to undo
+// itself, because only the move knows whether it is too late for that.
 func (m *Mover) Abort(caller int, vb uint16) []MoverEffect {
 	_, planned := m.plans[vb]
 	_, inFlight := m.inFlight[vb]
@@ -439,7 +433,8 @@ func (m *Mover) Abort(caller int, vb uint16) []MoverEffect {
 	return []MoverEffect{AnswerAbort{Caller: caller, Answer: NotMoving}}
 }
 
-// AbortRefused records that a move cannot be aborted, because its switch has begun or it is over.
+// AbortRefused records that a move can't be aborted, because the move has ended or its new chain
+// may already be in use.
 func (m *Mover) AbortRefused(vb uint16) []MoverEffect { return m.answerAborting(vb, TooLate, nil) }
 
 func (m *Mover) answerAborting(vb uint16, answer AbortAnswer, cause error) (effects []MoverEffect) {
@@ -508,8 +503,8 @@ func (m *Mover) Check() []MoverEffect {
 	return m.next()
 }
 
-// Traffic maps each node to the vbuckets of which it gets a new copy. The streams of those vbuckets
-// into that node count as the moves' traffic. The result includes the moves that have yet to start.
+// Traffic tells the caller which streams to measure for [Mover.Carried]. It maps each node to the
+// vbuckets that get a new copy there, including those whose moves have yet to start.
 func (m *Mover) Traffic() map[string][]uint16 {
 	traffic := map[string][]uint16{}
 	for vb, plan := range m.plans {

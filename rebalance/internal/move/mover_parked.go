@@ -6,34 +6,35 @@ import "slices"
 // see "Parked moves" in the package documentation.
 
 const (
-	// mostParked is how many moves may be parked, that is, set aside while they wait for their
-	// disks. It limits how much work has to finish before a rebalance can pause, and how many
-	// half-done moves the janitor has to undo after a failure. It is also the default limit on the
-	// moves per node.
+	// mostParked is how many moves [Mover.AwaitsDisk] may set aside until their copies are on disk.
+	// It bounds the work that must finish before a rebalance can pause, and that the janitor must
+	// undo after a failure.
 	mostParked = 512
-	// mostUnpersistedBytes limits the backfilled data that is still only in memory, summed over all
-	// parked moves. Clients' writes queue behind that data on their way to the disk, so too much of
-	// it would delay them.
+	// mostUnpersistedBytes limits the total unpersisted backfill of the moves that
+	// [Mover.AwaitsDisk] has set aside. Clients' writes queue behind that data on their way to the
+	// disk.
 	mostUnpersistedBytes = 16 << 20
-	// quotaShare lowers that limit in small buckets, to 1/quotaShare of the bucket's memory quota.
-	// An engine can't evict data before it is on disk, and refuses writes once its memory is full.
+	// quotaShare lowers [mostUnpersistedBytes] in small buckets, to 1/quotaShare of the bucket's
+	// memory quota. An engine can't evict data before it is on disk, and refuses writes once its
+	// memory is full.
 	quotaShare = 16
-	// mostParkedBytes limits the total size of the new copies of parked moves, whether on disk or
-	// not. Until a move ends and deletes the old copy, its vbucket takes up space twice.
+	// mostParkedBytes limits the total size of the new copies whose moves [Mover.AwaitsDisk] has
+	// set aside. Until a move ends and deletes the old copy, its vbucket takes up space twice.
 	mostParkedBytes = 128 << 20
 )
 
-// parking is the state of the parked moves.
+// These sets track, by vbucket, the moves that [Mover.AwaitsDisk] has set aside. Each is a subset
+// of the previous one:
+//   - all: every such move.
+//   - building: those that create new copies.
+//   - unpersisted: those whose backfill isn't on disk yet.
 type parking struct {
-	// These sets track the parked moves, by vbucket. Each set is a subset of the previous one:
-	//   - all: every parked move.
-	//   - building: the parked moves that create new copies.
-	//   - unpersisted: the parked moves whose new copies don't have their backfill on disk yet.
+	// ready is the queue of moves that have reported [Ready] and wait for [Proceed], oldest first.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue of parked moves that have finished waiting for their disks, oldest first.
 	ready []uint16
-	// unpersistedLimit is how many bytes the parked moves may have in memory only. It is
-	// [mostUnpersistedBytes], unless [Mover.FitQuota] has lowered it for a small bucket.
+	// unpersistedLimit is [mostUnpersistedBytes], or less if [Mover.FitQuota] has lowered it for a
+	// small bucket.
 	unpersistedLimit uint64
 }
 
@@ -50,9 +51,9 @@ func (p *parking) remove(vb uint16) {
 	p.ready = slices.DeleteFunc(p.ready, func(other uint16) bool { return other == vb })
 }
 
-// FitQuota adapts the mover to a bucket with little memory. Moves that only wait for disks keep
-// unpersisted data in memory, and FitQuota limits that data to a fraction of the bucket's memory
-// quota on a node. The argument is that quota in bytes, or 0 if it is unknown.
+// FitQuota adapts the mover to a bucket with little memory, given the bucket's quota per node in
+// bytes, or 0 if unknown. An engine can't evict backfilled data before it is on disk, so the mover
+// lets less of that data pile up.
 func (m *Mover) FitQuota(bytes uint64) {
 	if bytes > 0 {
 		m.parked.unpersistedLimit = min(m.parked.unpersistedLimit, bytes/quotaShare)
@@ -87,13 +88,11 @@ func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 	return m.next()
 }
 
-// hasRoomToPark reports whether the limits on memory and disk space allow setting aside one more
-// move that builds new copies. The caller says whether that move's backfill is still only in
-// memory.
-//
-// The vbucket's size is estimated as the mean traffic of the moves so far. Keys are hashed, so all
-// vbuckets have about the same size.
+// hasRoomToPark reports whether one more move may wait for its new copies to be persisted while
+// other moves start. Such copies take extra disk space, and also memory if their backfill is
+// unpersisted.
 func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
+	// Keys are hashed, so this vbucket has about the mean size of those moved so far.
 	size := (m.bytes.carried - m.bytes.afterSet) / uint64(max(m.bytes.done, 1))
 	fits := func(moves map[uint16]bool, most uint64) bool { return uint64(len(moves)+1)*size <= most }
 	switch {
@@ -105,26 +104,25 @@ func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
 	return fits(m.parked.building, mostParkedBytes)
 }
 
-// Ready records that a move waits for [Proceed].
+// Ready records that a move's copies have persisted their data, and that the move needs a [Proceed]
+// to continue. The mover may delay that answer, so that not too many takeovers run at once.
 func (m *Mover) Ready(vb uint16) []MoverEffect {
 	if _, ok := m.inFlight[vb]; !ok || m.over || m.stopping != nil {
 		return nil
 	}
 	if !m.parked.all[vb] {
-		// This move was never parked, so it has counted against the limits on concurrent moves all
-		// along, and may continue at once. A parked move doesn't count against those limits, which
-		// is why it has to queue.
+		// This move has counted against the limits on concurrent moves all along, so it needn't
+		// wait for room under them.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)
 	return m.next()
 }
 
-// proceed resumes up to count moves that have finished waiting for their disks, oldest first.
+// proceed resumes at most the given number of moves that have reported [Ready], oldest first.
 //
-// It limits each node to perNode moves in their final steps, that is, past their backfill and no
-// longer waiting for disks. A move stays in the queue if its old or its new active is on a node
-// that has reached this limit.
+// The first argument limits how many moves per node may be running past their backfill. A move
+// stays queued if the node of its old or new active has reached that limit.
 func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 || count <= 0 {
 		return nil

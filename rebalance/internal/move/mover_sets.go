@@ -7,9 +7,7 @@ import (
 )
 
 // This file decides which moves run together as a [Set]: see "Sets" in the package documentation.
-//
-// Sets bypass package schedule, which starts all other moves. While a set runs, the schedule still
-// lists its moves as not started. So the mover removes each of them from the schedule when it ends.
+// These moves bypass package schedule, which starts all other moves.
 
 const (
 	// These constants limit the size of a [Set]. setMoves applies to the whole set, and the other
@@ -19,18 +17,21 @@ const (
 	setMoves        = 1024
 	setMovesPerNode = 512
 	setBytesPerNode = 8 << 20
-	// slowestSetRate is the tightest throttle, in bytes per second, with which moves are still
-	// combined into a [Set]. A set may only hold as much data as the throttle allows in one second.
-	// With a tighter throttle, it would have too few moves to save any work.
+	// slowestSetRate is the lowest throttle rate, in bytes per second, at which moves are combined
+	// into a [Set]. A Set holds at most one second's worth of data, so at a lower rate it would
+	// have too few moves to save many messages.
 	slowestSetRate = 16 * smallVBucket
 	// sizesValidFor is how long the mover trusts the vbucket sizes that were measured when it
-	// started. Vbuckets may grow, so it starts no more sets after that time.
+	// started. After that time it starts no [Set], because a Set needs small vbuckets, and they may
+	// have grown.
 	sizesValidFor = time.Minute
 )
 
 // FitsSet reports whether this kind of move may be part of a [Set]. The caller must also check that
-// the vbucket is small. A move qualifies if it only adds replicas, and if the old chain has too few
-// copies to acknowledge a durable write while the move runs.
+// the vbucket is small.
+//
+// The move must only add replicas, and the old chain must lack a majority. Such a chain
+// acknowledges no durable writes, so the move needs no steps to protect them.
 func (p Plan) FitsSet() bool {
 	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files)+len(p.Stale) == 0
 }
@@ -45,16 +46,16 @@ func (p *Plan) SetSize(items, bytes uint64, l Limits) {
 // is small.
 func (p Plan) Items() (count uint64, small bool) { return p.items, p.small }
 
-// mayStartSet reports whether a [Set] may start now. Sets are never used if the operator has
-// limited the number of concurrent moves or backfills, because a set only pays off with many moves.
+// mayStartSet reports whether a [Set] of moves may start now. A [Set] only pays off with many
+// moves, so none starts if the operator has limited the number of concurrent moves or backfills.
 func (m *Mover) mayStartSet() bool {
 	return len(m.inFlight) == 0 && m.now.Sub(m.began) < sizesValidFor &&
 		m.limits.MovesPerNode <= 0 && m.limits.BackfillsPerNode <= 0 &&
 		(m.bytes.rate == 0 || (m.bytes.rate >= slowestSetRate && m.bytes.allows()))
 }
 
-// chooseSet returns the moves of the set that starts now, if any. With a throttle, a set contains
-// at most one second's worth of data.
+// chooseSet returns the moves to start together as the next [Set], or nil. With a throttle, they
+// transfer at most one second's worth of data.
 func (m *Mover) chooseSet() (set []Plan) {
 	if !m.mayStartSet() {
 		return nil

@@ -14,8 +14,8 @@ type Plan struct {
 	Old, New vbmap.Chain
 	// From is the old active, empty if no node has a copy; To is the new active.
 	From, To string
-	// Build lists the nodes that need all the data before the switch. These are the members of the
-	// new chain, except the old active. They include replicas that already have a copy.
+	// Build lists the nodes that must catch up with the old active before the new chain is used.
+	// These are all other members of the new chain, even those that already have a copy.
 	Build vbmap.Chain
 	// Fed lists the nodes that replicate from the old active during the move. The move closes their
 	// streams when it switches to the new chain.
@@ -42,12 +42,11 @@ type Plan struct {
 	// bytes, and whether it is small enough to be moved in a [Set].
 	items, bytes uint64
 	small        bool
-	// urgent is true if the move has started after a call of [Mover.Hurry].
+	// urgent is true if the move started after [Mover.Hurry], which lets it skip one wait for the
+	// disks.
 	//
-	// The field earlier is only used in a handover, which moves the actives off a node that is
-	// about to stop. It is the state of the old active when the handover began. The move then only
-	// waits until the writes from before that time are on disk: see [Mover.ShareWait]. If the field
-	// is zero, the move waits for all writes.
+	// The second field is the old active's state in the snapshot passed to [Mover.ShareWait], or
+	// zero. See [Plan.seqnoToPersist] for its use.
 	urgent  bool
 	earlier workercmd.Copy
 }

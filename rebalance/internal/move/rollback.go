@@ -18,9 +18,10 @@ import (
 // that the active has all of the copy's data. Copies in the vbucket's current chain are different:
 // they may have confirmed durable writes, so they are never rolled back.
 
-// rollback handles a stream request r that failed because the copy has to roll back. It returns a
-// command that opens the stream and allows the rollback, or nil if err is another error or the copy
-// must not be rolled back.
+// rollback checks whether a stream request has failed because the copy has to roll back. If so, it
+// returns a command that opens the stream and allows the rollback. Otherwise it returns nil.
+//
+// Copies in the old chain are never rolled back, because they may have confirmed durable writes.
 func (m *Machine) rollback(r request, err error) workercmd.Command {
 	_, first := r.command.(workercmd.SetStream)
 	if !first || m.step() != cluster.StepStream || m.plan.Old.Contains(r.node) || !errors.As(err, new(*dcp.RollbackRefused)) {

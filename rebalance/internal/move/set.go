@@ -15,23 +15,22 @@ import (
 )
 
 // Set rebuilds the replicas of many small vbuckets together, because the cost of such moves is
-// dominated by the number of messages. Each vbucket has an ordinary [Machine], with its own steps,
-// watchdog and outcome. The set only combines their requests:
+// dominated by the number of messages. Each vbucket has an ordinary [Machine], and the Set only
+// combines their requests:
 //
-//	the moves ask for            the set sends
+//	the moves ask for            the Set sends
 //	SetState                     one ApplyStates for each node
 //	SetStream                    one OpenStreams for each node
-//	ReadBackfill                 nothing: so few documents count as caught up from the start
+//	ReadBackfill                 nothing, because a small backfill isn't worth tracking
 //	ReadSeqno, AwaitPersisted    one Query for each node, until all are answered
 //	Commit                       one Commit for all that are ready
 //
-// So a set is as safe as a single move, provided that it keeps two rules. First, a move's read is
-// only answered from a Query that was sent after the move had asked. Second, all queries and
-// changes of state on a node must reach the same incarnation of the bucket, and that incarnation
-// must admit clients.
+// Two invariants make this as safe as separate moves:
+//   - A request is only answered from a Query that was sent after it.
+//   - During all queries and state changes, a node's bucket is open to clients and isn't reloaded.
 //
 // ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket while
-// a set runs.
+// a Set runs.
 type Set struct {
 	moves map[uint16]*Machine
 	nodes map[string]*setNode
@@ -44,16 +43,16 @@ type Set struct {
 	limits Limits
 	lastID int
 	sent   map[int]batch
-	// commits has the moves' commits that haven't been sent yet, because they wait for the other
-	// moves. commitDue means that they have waited for [commitDelay], and are now sent in any case.
+	// The field commits collects the moves' [Commit] requests, so that they can be sent as one.
+	// commitDue means that [commitDelay] has passed, and they are sent without waiting for more.
 	commits   []call
 	commitDue bool
 	// effects collects the effects of the event that is being handled.
 	effects []Effect
 }
 
-// call is a request that one move has made, before the set combines it with those of other moves.
-// The set passes the ID back to the move with the answer. A nil command stands for a [Commit].
+// call is one move's request, before the [Set] combines it with those of other moves. The field id
+// is the move's own ID for the request. A nil command stands for a [Commit].
 type call struct {
 	move    *Machine
 	id      int
@@ -68,8 +67,8 @@ func (c call) isObsolete() bool {
 	return c.move.over || (!open && !probe)
 }
 
-// batch is a command that the set has sent to a node, together with the requests of single moves
-// that were combined into it.
+// batch is a command that a [Set] has sent to a node, together with each [call] that was combined
+// into that command.
 type batch struct {
 	request
 	calls []call
@@ -77,9 +76,9 @@ type batch struct {
 
 // setNode is what a [Set] keeps for each node that its moves involve.
 type setNode struct {
-	// changes and reads queue the moves' requests to this node until they are sent. No change is
-	// sent before the node has answered one Query. That answer lists the node's streams, and
-	// provides the ID with which a later restart of the node is detected.
+	// These fields hold the moves' unsent requests to this node: those that modify it, and those
+	// that only read. Modifications wait for the node's first answer to a Query, which lists its
+	// streams and allows detecting a later restart.
 	changes, reads []call
 	// hasReading is set once the node has answered a Query. The field load then holds the ID that
 	// the engine was given when it loaded the bucket. If a later answer has another ID, the engine
@@ -87,28 +86,29 @@ type setNode struct {
 	hasReading bool
 	load       string
 	// retain lists the streams into the node that ApplyStates must keep open, as a map from vbucket
-	// to producer. It includes the streams that the set is going to open.
+	// to producer. It includes the streams that the moves have yet to open.
 	retain map[uint16]string
-	// restoring is true if the node may be trying to reopen a lost stream. The set then sends no
-	// ApplyStates, because that command would cancel the attempt.
+	// restoring is true if the node may be trying to reopen a lost stream. ApplyStates would cancel
+	// that attempt, so it isn't sent to such a node.
 	restoring bool
 	// polling means that a Query is in progress, or that the interval after one has not
 	// elapsed yet.
 	polling  bool
 	interval time.Duration
-	// streamless is how long each new copy has been seen without its stream.
+	// streamless records, by vbucket, how long this node has been reporting that the move's stream
+	// from the active is missing.
 	streamless map[uint16]time.Duration
 }
 
 const (
-	// The interval between two readings of a node starts at firstReading, and doubles up to
-	// lastReading. It is longer than for a single move, because a reading covers all copies of the
-	// bucket.
+	// A [Set] polls each node at an interval that starts at firstReading, and doubles up to
+	// lastReading. That is slower than a single move polls, because each query covers all of the
+	// bucket's copies on the node.
 	firstReading = 40 * time.Millisecond
 	lastReading  = 320 * time.Millisecond
-	// flushTime is about how long a fast disk takes to persist one copy. There is no point in
-	// querying a node before all its new copies can be on disk, and such queries would slow the
-	// engine down.
+	// flushTime is about how long a fast disk takes to persist a nearly empty vbucket. The polling
+	// interval allows this much time for each awaited copy, because earlier polls would only slow
+	// the engine down.
 	flushTime = 2 * time.Millisecond
 	// commitDelay is how long a vbucket that is ready to commit waits for the other vbuckets.
 	commitDelay = 500 * time.Millisecond
@@ -116,7 +116,8 @@ const (
 
 var errNoStream = errors.New("the consumer no longer reports the stream")
 
-// NewSet creates the machine for the plans of a [StartSet]. All limits must be set.
+// NewSet returns a [Set] that runs the given moves together. All fields of the [Limits] must be
+// filled in.
 func NewSet(plans []Plan, t workercmd.Token, l Limits, v Verify) *Set {
 	s := &Set{
 		moves: map[uint16]*Machine{}, nodes: map[string]*setNode{}, running: len(plans),
@@ -150,9 +151,9 @@ func (s *Set) Begin() []Effect {
 // effects that the machine returns must be passed to [Set.Combine], not carried out directly.
 func (s *Set) Move(vb uint16) *Machine { return s.moves[vb] }
 
-// Combine takes the effects that the machine of vb has returned, and returns the effects that the
-// caller has to carry out instead. It merges the move's requests with those of the other moves, and
-// wraps its other effects in [OfMove].
+// Combine takes the [Effect] values from one vbucket's [Machine], and returns those that the caller
+// must carry out instead. It merges requests with those of the other vbuckets, and wraps everything
+// else in [OfMove].
 func (s *Set) Combine(vb uint16, effects []Effect) []Effect {
 	if len(effects) == 0 {
 		return nil
@@ -168,7 +169,8 @@ func (s *Set) StreamEnded(consumer string) {
 	}
 }
 
-// Fired handles a timer of the set itself.
+// Fired handles the expiry of a timer that belongs to the [Set] as a whole, rather than to one of
+// its moves.
 func (s *Set) Fired(t Timer) []Effect {
 	if t.Step == cluster.StepCommit {
 		s.commitDue = len(s.commits) > 0
@@ -262,9 +264,9 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 // where possible. That may reorder them, which is harmless, because each move has at most one such
 // command queued for a node.
 func (s *Set) sendChanges(name string, n *setNode) {
-	// The token deliberately names no owner. ApplyStates lists all streams that are to stay open,
-	// even those of vbuckets that aren't moving. An owner would take control of all of them, and
-	// the node's replication manager would then no longer reopen them when they are lost.
+	// Leave [workercmd.Token].Owner empty. ApplyStates lists even the streams of vbuckets that
+	// aren't moving, and the node doesn't reopen a lost stream by itself if the stream has an
+	// owner.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -273,10 +275,8 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		stream, _ := c.command.(workercmd.SetStream)
 		switch {
 		case isState && n.load != "" && !n.restoring:
-			// Combine this change into one ApplyStates. That requires n.load, the ID with which
-			// ApplyStates detects that the engine has restarted, because a change of state must
-			// fail after a restart. Without the ID, each SetState is sent separately, and detects a
-			// restart by itself.
+			// Add this state change to the node's ApplyStates command. That command needs n.load to
+			// detect a restart of the engine, whereas a separate SetState detects one by itself.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -308,7 +308,7 @@ func (s *Set) sendCommits() {
 	s.commits, s.commitDue = nil, false
 }
 
-// Answered handles the answer to an [Ask] or a [Commit] of the set.
+// Answered handles the answer to an [Ask] or a [Commit] that the [Set] has issued for its moves.
 func (s *Set) Answered(id int, value any, err error) []Effect {
 	b, ok := s.sent[id]
 	if !ok {
@@ -321,8 +321,8 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 	}
 	var partial *dcp.ApplyError
 	if errors.As(err, &partial) {
-		// Answer the moves whose vbuckets have caused the error first, because the first move that
-		// fails is reported as the cause.
+		// Start with the moves whose vbuckets the error names, because the first move to fail is
+		// reported as the cause.
 		for _, c := range b.calls {
 			if own := partial.ByVB[c.move.plan.VB]; own != nil {
 				s.answer(c, nil, own)
@@ -380,8 +380,9 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	}
 }
 
-// settle tries to answer a move's read from the result of a Query on the named node. It returns
-// false if the move has to keep waiting.
+// settle tries to answer a move's ReadSeqno or AwaitPersisted request, using a node's reply to a
+// Query. It returns false if the request needs another Query, usually because the seqno isn't
+// persisted yet.
 func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	n, plan := s.nodes[name], c.move.plan
 	found, exists := reading.Copies[plan.VB]

@@ -10,9 +10,9 @@ const (
 	smallVBucket = 256 << 10
 	// smallBackfills is how many backfills may run at a time if the vbuckets are nearly empty.
 	smallBackfills = 32
-	// smallBesideTakeovers is the lower limit that applies instead of smallBackfills if active
-	// copies move too. Clients have to wait during each takeover, and takeovers get slower when
-	// more moves run at once.
+	// smallBesideTakeovers is how many backfills of nearly empty vbuckets may run at a time if
+	// active copies move too. Clients have to wait during each takeover, and takeovers get slower
+	// when more moves run at once.
 	smallBesideTakeovers = 8
 	// sampleSize is how many backfills are averaged to decide whether the vbuckets are nearly
 	// empty.

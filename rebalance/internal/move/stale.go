@@ -9,14 +9,12 @@ import (
 // This file replaces stale copies. A stale copy is an old copy on a returning node that can't
 // safely be brought up to date, and so has to be deleted and built again.
 //
-// It is deleted as late as possible, because it could still become the vbucket's last copy. The
-// move's step "replica" first reads the active's seqno. That read only succeeds if the active is
-// serving clients, which proves that the stale copy isn't needed. Only then does the step delete
-// it, and create the new copy.
+// If the active fails, a stale copy may be the only one left. So a move deletes it as late as
+// possible, right after checking that the active is serving clients.
 
-// replaceStale continues the step "replica" after the given request has succeeded. Once the
-// active's seqno has been read, it deletes the stale copies. It creates the new copy on each node
-// as soon as no stale copy is in the way there.
+// replaceStale returns the next commands for replacing stale copies, after the given request has
+// succeeded. The move first reads the active's seqno, to check that the active is serving clients.
+// It then deletes the stale copies, and creates the new ones.
 func (m *Machine) replaceStale(done request) (asks []Effect) {
 	_, read := done.command.(workercmd.ReadSeqno)
 	_, deleted := done.command.(workercmd.DeleteCopy)

@@ -13,24 +13,24 @@ const (
 	// takeovers on a node slow each other down. With 6 swaps, clients wait no longer than if the
 	// moves started one by one. With 12, they wait a third longer.
 	swapBatch = 6
-	// swapStragglers is how many slow swaps may still run when the next batch starts.
+	// swapStragglers is how many moves of one batch may still be running when [Mover.nextSwaps]
+	// starts the next batch.
 	swapStragglers = 3
-	// These constants size the batches of swaps after [Mover.Hurry] was called, as when a node is
-	// about to stop. Each batch is made so large that it should take urgentBatchTime. The clients
-	// of its vbuckets wait for about half of that time, and an operation that interrupts the moves
-	// has to wait for the end of the batch.
+	// These constants size the batches of [Mover.nextSwaps] after [Mover.Hurry] was called. The
+	// size starts at firstUrgentBatch, and adapts so that a batch takes about urgentBatchTime.
+	// Clients wait for about half of that time, and an operation that interrupts the moves waits
+	// for the whole batch.
 	//
-	// The first batch has firstUrgentBatch swaps. No batch has more than mostUrgentBatch, because
-	// larger ones save little time, and put more takeovers at risk.
+	// Batches larger than mostUrgentBatch would save little time, and a failure would interrupt
+	// more takeovers.
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
-	// urgentSwitchTime is the target duration for a batch of swaps that have already waited for
-	// their disks. These swaps only have their takeover and the later steps left, so the target is
-	// shorter than urgentBatchTime.
+	// urgentSwitchTime replaces urgentBatchTime as the target duration for a batch of moves that
+	// have reported [Ready]. It is shorter because their data is already on disk.
 	//
-	// Even if it misses the target, such a batch never gets smaller than firstUrgentBatch. On
-	// overloaded nodes the round trips alone take this long, so a smaller batch would be no faster.
+	// Such a batch never shrinks below firstUrgentBatch to meet the target. On overloaded nodes,
+	// the round trips alone take this long.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 
@@ -49,11 +49,9 @@ func onlySwaps(plans []Plan) bool {
 	return !slices.ContainsFunc(plans, func(p Plan) bool { return !p.isSwap() })
 }
 
-// nextSwaps starts the next batch of swaps, the moves that only reorder a chain. It does nothing
-// until nearly all swaps of the last batch have ended, or are only waiting for their disks.
-//
-// A batch consists either of new swaps, or of swaps that have finished waiting for their disks. The
-// number of swaps per node is fixed, so a larger cluster has larger batches.
+// nextSwaps starts the next batch of swaps, the moves that only reorder a chain. A batch consists
+// either of new swaps, or of swaps that have reported [Ready]. See "Swaps" in the package
+// documentation.
 func (m *Mover) nextSwaps() []MoverEffect {
 	if m.running() > swapStragglers {
 		return nil
@@ -80,31 +78,31 @@ func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 	return urgent.limit, min(urgent.limit, mostUrgentBatch-m.running())
 }
 
-// Hurry makes the mover finish its swaps sooner, for when a node is about to stop. Call it before
-// [Mover.Begin]. It has two effects:
-//   - The batches of swaps may grow. Larger batches make clients wait longer, but that is better
-//     than the outage that follows if the node stops before its actives have moved.
-//   - Each swap waits for a busy disk only once, instead of twice.
+// Hurry speeds up the moves that only reorder a chain, for when a node is about to stop. Call it
+// before [Mover.Begin].
+//
+// These moves then run in larger batches, and wait less for busy disks. Larger batches make clients
+// wait longer, but that is better than an outage if the node stops before its actives have moved.
 func (m *Mover) Hurry() {
 	m.starts = &urgentBatch{target: urgentBatchTime, least: swapBatch, limit: firstUrgentBatch}
 	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
 }
 
-// urgentBatch adapts the number of swaps per batch, so that each batch takes about the target time.
-// It estimates the speed of a swap from the previous batch. A nil *urgentBatch is valid, and its
-// methods do nothing.
+// urgentBatch chooses how many moves to start together after [Mover.Hurry], so that each batch
+// takes about the target time. It goes by the speed of the previous batch. A nil *urgentBatch is
+// valid, and its methods do nothing.
 type urgentBatch struct {
 	target time.Duration
 	least  int
-	// limit is the number of swaps for the next batch. size is the number of swaps in the batch
-	// that is being timed, or 0 if none is.
+	// limit is the number of moves for the next batch. size is the number of moves in the batch
+	// whose speed is being measured, or 0 if there is none.
 	limit, size int
 	began       time.Time
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// Very small batches can't be timed. A batch counts as ended once only a few of its swaps are
-	// still running, which for a small batch is true almost from the start.
+	// Don't estimate the speed of moves from a very small batch. Timing stops when only
+	// [swapStragglers] moves are still running, which would be almost at once.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}

@@ -19,14 +19,15 @@ type byteLimit struct {
 	reserved float64
 	at       time.Time
 
-	// carried is the total traffic so far, in bytes. afterSet is the value that carried had when
-	// the last [Set] ended. Only the traffic since then is used to estimate the size of a backfill.
+	// The field carried is the total traffic so far, in bytes, and afterSet is the total at the end
+	// of the last [Set]. Estimates of a backfill's size ignore the traffic up to then, because a
+	// Set only moves small vbuckets.
 	carried, afterSet uint64
 	done, running     int // number of backfills that have ended, and that are running
 }
 
-// set changes the rate. If the moves have exceeded the old rate, they still have to make up for
-// that excess at the new rate.
+// set changes the rate. If the token bucket is in debt, the debt remains, and is paid off at the
+// new rate.
 func (l *byteLimit) set(rate int64, now time.Time) {
 	if l.rate == 0 {
 		l.credit, l.reserved = float64(rate), 0

@@ -31,7 +31,7 @@ type comparison struct {
 	data   bool
 	round  int
 	active workercmd.Digest
-	// least is the active's seqno in the first round: the copies must reach it.
+	// least is the active's seqno at the first attempt to compare. The copies must reach it.
 	least uint64
 	// again means that another round is needed.
 	again bool

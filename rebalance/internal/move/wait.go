@@ -23,10 +23,9 @@ type waits struct {
 	// the ID of each unanswered probe to its node. The field seqnos has each node's last answer.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
-	// These two fields show whether a stalled step is merely queued behind other vbuckets: see
-	// queue.go. Both record the situation when the step first stalled. The map produced has the
-	// state of all copies on the old active's node, and is nil before a stall. The map queues has
-	// each consumer's backlog.
+	// These two fields record the situation when the step first stalled, to tell whether it is
+	// merely queued behind other vbuckets: see queue.go. The first holds all copies on the old
+	// active's node, and is nil before a stall. The second holds each consumer's backlog.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
@@ -69,7 +68,7 @@ func (w *waits) requests() (open []request) {
 	return open
 }
 
-// nodes returns the nodes that have not completed the step.
+// nodes returns the nodes that have not completed the move's current step.
 func (w *waits) nodes() (nodes []string) {
 	for _, b := range w.backfills {
 		if !b.done {

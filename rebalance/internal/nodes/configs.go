@@ -27,26 +27,18 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 
 // StoredConfig is a bucket's settings as they are stored.
 //
-// If the store is restored from an older copy, the settings may be outdated, or the Directory may
-// be that of an earlier bucket with the same name. The manager normally notices this, because every
-// edit that affects the engines also gives them a newer map. It then refuses to change the bucket
-// until an operator adopts it. The adoption reads the settings from the engines, and sets TTLRaised
-// and TTLServers if their maximum TTL is higher than the stored one.
-//
-// If all engines have restarted, they have forgotten both the newer map and the newer settings. The
-// manager then notices nothing, and gives them the older settings.
-//
-// The other fields may be outdated too, with these effects:
-//   - TTLHistory: none, because [Configs.DoubtTTLHistory] corrects it.
-//   - TTLRaising is still set: the next edit needlessly checks all servers.
-//   - TakenOver is still set: a request to create the bucket changes the existing bucket's
-//     settings.
-//   - Deleted misses a later deletion: a new bucket may get the deleted bucket's directory, and
-//     with it that bucket's empty collections.
+// After the store is restored from a backup, the settings may be outdated, or the Directory may be
+// that of an earlier bucket with the same name. The manager normally notices, because the engines
+// have a newer map. It then leaves the bucket alone until an operator runs rebalance.Cluster.Adopt,
+// which reads the settings from the engines. But if all engines have restarted, they have forgotten
+// that map, and get the outdated settings.
 type StoredConfig struct {
 	cluster.BucketConfig
 	// TakenOver means that the bucket was taken over from a node that served it without a manager,
 	// and still has that node's settings.
+	//
+	// If a restore of the store sets it again, a request to create the bucket changes the existing
+	// bucket's settings.
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
@@ -55,17 +47,23 @@ type StoredConfig struct {
 	// servers have confirmed it.
 	TTLRaised  time.Time `json:",omitzero"`
 	TTLRaising bool      `json:",omitempty"`
-	// TTLServers are the nodes that know of the last increase of a maximum TTL: those that were
-	// servers of the bucket at that time, and those that have joined it since.
+	// TTLServers are the nodes that are known to have received the last increase of a maximum TTL,
+	// at that time or when they joined the bucket. Copies on other nodes may expire documents too
+	// early.
 	TTLServers []string `json:",omitempty"`
-	// TTLHistory records the maximum TTLs that the bucket and its collections have had. It is nil
-	// until a history is first recorded. It is also nil after an older release, which doesn't know
-	// this field, has rewritten the settings.
+	// TTLHistory records the maximum TTLs that the bucket and its collections have had. Nil means
+	// that they are unknown, as after an older release has rewritten the settings without this
+	// field.
+	//
+	// After a restore of the store, [Configs.DoubtTTLHistory] corrects it.
 	TTLHistory maxttl.History `json:",omitzero"`
 	// TombstoneEdit is as in [publish.Settings].
 	TombstoneEdit time.Time `json:",omitzero"`
 	// Deleted is set if no bucket has this name now. It is the UUID of the last bucket that had the
 	// name. In that case the other fields are empty.
+	//
+	// A restored store may not know of the last deletion. A new bucket may then get the deleted
+	// bucket's directory, and with it that bucket's empty collections.
 	Deleted string `json:",omitempty"`
 }
 
@@ -146,7 +144,8 @@ func (c *Configs) TombstoneAge(ctx context.Context, bucket string) (time.Duratio
 	return settings.TombstoneAge(config), err
 }
 
-// ShortensNewCopies is [maxttl.Limits.ShortenNewCopies] for the stored limits of a bucket.
+// ShortensNewCopies reports whether new copies of a bucket would expire documents too early under
+// its stored maximum TTLs: see [maxttl.Limits.ShortenNewCopies].
 func (c *Configs) ShortensNewCopies(ctx context.Context, doc store.BucketDoc) (bool, error) {
 	if len(doc.Collections) == 0 {
 		return false, nil
@@ -159,8 +158,9 @@ func (c *Configs) ShortensNewCopies(ctx context.Context, doc store.BucketDoc) (b
 	return limits.ShortenNewCopies(), err
 }
 
-// DoubtTTLHistory applies [maxttl.History.AfterRestore] to a bucket's history. It does nothing if
-// the store has no collections of the bucket.
+// DoubtTTLHistory records that a bucket's maximum TTLs may have been raised without the store's
+// knowledge, as after a restore from a backup: see [maxttl.History.AfterRestore]. It does nothing
+// if the store has no collections of the bucket.
 func (c *Configs) DoubtTTLHistory(ctx context.Context, bucket string) error {
 	doc, err := c.buckets.Get(ctx, bucket)
 	if err != nil || len(doc.Collections) == 0 {
@@ -194,8 +194,8 @@ func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredCo
 	}
 }
 
-// requireFormat keeps older releases from opening the store if they would ignore one of the
-// settings.
+// requireFormat raises the store's format version if older releases would ignore part of the
+// bucket's new configuration. Those releases refuse to open a store with a newer format.
 func (c *Configs) requireFormat(ctx context.Context, before, config cluster.BucketConfig) error {
 	return raiseFormat(ctx, c.buckets, before, config, func() error { return c.checkStandbys(ctx, config) })
 }

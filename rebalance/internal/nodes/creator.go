@@ -190,8 +190,8 @@ const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 // write would push the vbucket's clock forward. Replicated writes are still accepted.
 const refuseFutureCAS = "hlc_invalid_strategy=error;"
 
-// Open creates a bucket on a node in such a way that the node can later serve clients from it. It
-// passes the bucket's collections to the engine, and makes sure that the warm-up loads all shards.
+// Open creates a bucket on a node, with the engine parameters that it needs to serve clients. These
+// include the bucket's collections, and [oneWarmUpTaskPerShard].
 func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
 	collections, err := c.collections(ctx, config.Name, node)
 	if err != nil {
@@ -221,29 +221,27 @@ func withDirectory(err error, config cluster.BucketConfig) error {
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
 // from 8.0 on need it, because they don't store the list on disk. Older engines ignore it.
 //
-// The result is empty in three cases:
-//   - The node isn't one of the bucket's servers. It may have old active copies, which would record
-//     the new collections and so diverge. It gets the list when it joins.
-//   - The node has missed a change of the collections. Another program may have created a
-//     collection directly on that engine, and the stored list would drop that collection. The node
-//     gets the list later.
-//   - The manager may not change the bucket, for example because the store may be out of date. The
-//     stored list may then lack collections too.
+// The result is empty if the stored list could do harm on this node. The node then gets the list
+// later.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	name := c.members.OwnName(node)
+	// A node that isn't one of the bucket's servers may have old active copies. They would record
+	// the new collections, and so diverge from the real actives.
 	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, name) {
 		return "", catalog.IgnoreNotFound(err)
 	}
 	record, unreadable := collections.ParseRecord(doc.Collections)
+	// The engine drops every collection that the list lacks. So only send the list if this node is
+	// known to have had the same one, and the store is up to date.
 	if unreadable == nil && record.IsOn(name) && c.guard.Pass(ctx, Change, bucket, "") == nil {
 		return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(record.Text()) + ";", nil
 	}
 	return "", nil // the announcer sends it, or logs why not
 }
 
-// EngineConfig returns the parameters for CREATE_BUCKET. Clients are admitted later, once the
-// vbuckets exist.
+// EngineConfig returns the parameters for CREATE_BUCKET. They disable client traffic, which the
+// manager enables once the vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
 	// Two of the engine's defaults are overridden here:
@@ -252,15 +250,15 @@ func EngineConfig(b cluster.BucketConfig) string {
 	//   - From 7.6 on, it sends ten NOOPs a second over every replication, which would make up half
 	//     of the manager's load on an idle cluster.
 	//
-	// The bucket's name and paths come last, because they may contain semicolons, and an 8.0 engine
-	// ends a value at any semicolon.
+	// The paths come last, so that a semicolon in them can't corrupt the other parameters. An 8.0
+	// engine treats even an escaped semicolon as a separator.
 	return settings.EngineParameters(b) + purgeInterval(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
 		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
 		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
 }
 
-// purgeInterval returns the parameter that makes small caches purge tombstones more often than once
-// a minute. A purge visits every document, so the interval grows with the quota.
+// purgeInterval returns the parameter that sets how often a bucket with [cluster.AutoDelete] purges
+// tombstones. A purge visits every document, so the interval grows with the quota, up to a minute.
 func purgeInterval(b cluster.BucketConfig) string {
 	if b.Eviction != cluster.AutoDelete {
 		return ""

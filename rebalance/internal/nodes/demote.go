@@ -44,8 +44,8 @@ type Demoter struct {
 	log     *slog.Logger
 }
 
-// demoteTimeout is the timeout for a failed-over node. It can be short, since a failover does not
-// depend on the answer.
+// demoteTimeout is how long a failover waits for the failing node to stop serving clients. It can
+// be short, because the failover continues even if that node doesn't answer.
 const demoteTimeout = 2 * time.Second
 
 // Demote sets a node's active copies to dead, in those vbuckets for which the function in the
@@ -54,8 +54,8 @@ func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb 
 	return d.DemoteWithin(ctx, demoteTimeout, bucket, node, lost)
 }
 
-// DemoteWithin is [Demoter.Demote] with another timeout, for callers that fail unless
-// the node answers.
+// DemoteWithin is like [Demoter.Demote], but takes a timeout. It is for callers that can't continue
+// without the node's answer, and so need to wait longer than a failover does.
 func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucket, node string, lost func(vb uint16) bool) error {
 	if err := d.guard.Pass(ctx, demote, bucket, ""); err != nil {
 		return err // an outdated map could demote a copy that serves clients
@@ -64,9 +64,8 @@ func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucke
 	if err != nil {
 		return err
 	}
-	// Only let the node's agent set the copies to dead if the node is in none of the bucket's
-	// chains. The agent would also end all replications into the node. If the node's failover has
-	// left it in some chains, it still needs those replications.
+	// A demotion through the agent also ends all replications into the node. So don't use the agent
+	// if the node is still in some of the bucket's chains.
 	if _, remote := d.members.AgentOf(node); remote && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteByAgent(ctx, timeout, doc, node, lost)
 	}
@@ -121,12 +120,11 @@ func (d *Demoter) demoteByAgent(
 const quiesceInterval = 10 * time.Millisecond
 
 // Quiesce stops writes on a node that is about to be failed over. It then polls the state of the
-// node's copies, and passes each result to the given function, until that function returns true or
-// the timeout expires.
+// node's copies, until the given function accepts that state or the timeout expires.
 //
-// Pass the result to [Demoter.Admit] to allow writes again. The result is nil if Quiesce hasn't
-// stopped any writes. That includes a node that was already refusing clients after a restart, which
-// is left unchanged.
+// Pass the returned [workercmd.Block] to [Demoter.Admit] to allow writes again. The Block is nil if
+// Quiesce hasn't stopped any writes, for example because the node was already refusing clients
+// after a restart.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
@@ -180,8 +178,8 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 }
 
 // DemoteBeforeAddBack sets a failed-over member's outdated active copies to dead. Call it before
-// adding the member back. The janitor only does this for members that are failed over, so it would
-// no longer do it afterwards.
+// adding the member back, because the janitor only demotes a member's copies while the member is
+// failed over.
 func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []store.BucketDoc) error {
 	if !slices.Contains(settings.NamesOf(d.members.FailedOver()), name) {
 		return nil
@@ -215,8 +213,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		// Skip the nodes that this bucket still depends on, usually because their failover has
-		// skipped the bucket. The janitor and the moves take care of their copies.
+		// Don't demote the nodes that this bucket still depends on, such as a node that was failed
+		// over in other buckets only. The janitor and the moves take care of their copies.
 		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()

@@ -63,7 +63,8 @@ func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 	return config, nil
 }
 
-// learn saves the settings that are missing from the store, once all servers have reported them.
+// learn completes a bucket's stored configuration. For each setting that has no stored value, it
+// saves the value that the engines are using, once all servers have reported it.
 func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 	stored, err := c.Config(ctx, bucket)
 	if err != nil {
@@ -74,9 +75,9 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	running := c.reported.on(bucket, doc.Servers)
-	// Store the bucket's kind first, and its other settings in a second write. The store may refuse
-	// the other settings, because a standby manager of an older release would ignore them. With
-	// separate writes, the kind is stored even then.
+	// Store the bucket's kind in a write of its own, so that it is saved even if the other settings
+	// aren't. Those may need a newer store format, which the manager refuses while a standby is too
+	// old to read it.
 	steps := []func(cluster.BucketConfig) cluster.BucketConfig{
 		func(b cluster.BucketConfig) cluster.BucketConfig { return learnKind(running, len(doc.Servers), b) },
 		func(b cluster.BucketConfig) cluster.BucketConfig {

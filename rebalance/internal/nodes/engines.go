@@ -36,20 +36,18 @@ import (
 // identityKey is the store's key for the cluster's identity.
 const identityKey = "identity"
 
-// knownIdentity is a cluster's identity as it is stored.
+// knownIdentity is a cluster's identity as it is stored, together with the UUIDs that
+// [Engines.Claim] has replaced.
 //
-// An adoption, in which the manager takes over running engines, gives the cluster a new UUID. If
-// the store is restored from a copy that predates an adoption, it has the old UUID, while the
-// engines and agents have the new one. The manager then treats them as belonging to another
-// cluster, and leaves them alone until the next adoption takes them over.
+// A store that is restored from a backup may have a replaced UUID as its current one. The manager
+// then takes its engines for another cluster's, and leaves them alone until it claims them again.
 type knownIdentity struct {
 	cluster.ClusterIdentity
-	// Former lists the cluster UUIDs that the engines had before an adoption gave them a new one.
-	// FormerNodes lists the members at the time of that adoption.
+	// Former lists the cluster UUIDs that [Engines.Claim] has replaced, and FormerNodes lists the
+	// members at that time.
 	//
-	// These fields are for a member that was down during the adoption, and so still has an old
-	// UUID. An old UUID is accepted on the nodes in FormerNodes. On any other node, it means that
-	// the old cluster is still in use.
+	// A member that was down then still has an old UUID, so old UUIDs are accepted on those nodes.
+	// Any other node with an old UUID counts as part of another cluster.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -74,10 +72,9 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// The map leaving is used during an adoption, for remote agents that still belong to another
-	// cluster. Its key is the name of the agent's node. Its value is the UUID of the cluster that
-	// the agent is allowed to leave in order to join ours. An entry is kept until the adoption is
-	// complete.
+	// This map holds, by node name, the UUID of the cluster that the node's remote agent is allowed
+	// to leave in order to join ours. An entry is kept until we have finished taking over that
+	// cluster's nodes.
 	leaving map[string]string
 }
 
@@ -85,8 +82,8 @@ type Engines struct {
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
-	// Listed is true if a manager has used the engine as a cluster member. It is false if the
-	// engine has only been assigned an identity.
+	// Listed is true if a manager has sent the engine a list of its cluster's nodes, which shows
+	// that the engine has been in use.
 	Listed bool
 	// standalone lists the buckets that the engine has served without a manager since it started.
 	standalone []string
@@ -100,10 +97,12 @@ func (e *Engines) Forget(name string) {
 	e.hangUp(name)
 }
 
-// Readdress calls the function save, which changes the addresses of the given nodes, and then
-// forgets the engines at the old addresses. Meanwhile it blocks all edits of those engines' node
-// lists, in which their identities are stored. Otherwise an identity that was read at an old
-// address could be written at the new address, and two engines would share that identity.
+// Readdress calls the given function to change the nodes' addresses, and then forgets the engines
+// at the old addresses.
+//
+// Meanwhile it blocks all edits of the identities that are stored on those engines. Otherwise an
+// edit could read an identity at the old address and write it at the new one, so that two engines
+// would share it.
 func (e *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
 	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
 		unlock, err := e.listLocks.Take(ctx, publish.NodeList, node)
@@ -281,8 +280,9 @@ func (e *Engines) NamesOf(engine string) (names []string) {
 	return names
 }
 
-// Release removes our identity from the engine of a node that is being removed, so that another
-// cluster can use it. If the engine does not answer, it keeps the identity until it restarts.
+// Release clears the mark that ties a node's engine to this cluster, so that another cluster can
+// use the engine after the node's removal. An engine that doesn't answer keeps the mark until it
+// restarts.
 func (e *Engines) Release(ctx context.Context, node cluster.Node) {
 	err := e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
 		if list.Engine != "" && e.checkNotForeign(node.Name, list.Identity) == nil {
@@ -332,9 +332,9 @@ func (e *Engines) RefuseCouchbaseServer(ctx context.Context, nodes []string) err
 	return nil
 }
 
-// Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them,
-// even one with a copy of our store, then sees that they no longer belong to it and leaves them
-// alone.
+// Claim takes over the engines of all members except the given ones, under a new cluster UUID. Any
+// other manager, even one with a copy of our store, then sees that the engines are no longer its
+// own, and leaves them alone.
 func (e *Engines) Claim(ctx context.Context, except []string) error {
 	_, revision, err := e.store.Get(ctx, identityKey)
 	if err != nil {
@@ -431,10 +431,9 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// The engine belongs to another cluster. Accept it anyway if one of our members belongs to
-		// that same cluster, which means that we are taking that cluster over. This is how a
-		// manager recovers from the loss of its store: it adds all nodes of the old cluster, and
-		// then adopts their buckets. The nodes aren't changed before the adoption.
+		// The engine belongs to another cluster. Accept it if we have already added a node of that
+		// cluster. A manager that has lost its store recovers by adding all nodes of its old
+		// cluster, and leaves them unchanged until [Engines.Claim].
 		if !seen.Taken.CouchbaseServer && slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID

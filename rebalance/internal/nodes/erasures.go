@@ -109,15 +109,14 @@ func logResumed(log *slog.Logger, erasure store.Erasure) {
 	log.With("part", "orchestrator", "bucket", erasure.Bucket).Info("erasure_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
 }
 
-// An erasure is a flush or deletion of a bucket that some nodes have yet to carry out. It poses a
-// dilemma if the store may be an older copy. If the store is indeed old, the erasure may have been
-// completed since, and repeating it would delete new documents. If the store is current, dropping
-// the erasure would bring the old documents back.
+// An erasure is a flush or deletion of a bucket that some nodes have yet to carry out. A store that
+// was restored from a backup may list an erasure that has since been completed. Repeating that
+// erasure would delete new documents.
 //
-// To tell these cases apart, the manager asks the bucket's servers that have nothing to erase,
-// which are called witnesses. Whenever a node completes an erasure, the bucket's map gets a new
-// revision. So the erasure is still due if every witness has a map, and none of these maps is newer
-// than the store's. In any other case the erasure is cancelled, and no documents are deleted.
+// Whenever a node completes an erasure, all of the bucket's servers get a newer map. So the manager
+// asks the witnesses, the servers that have nothing to erase. It proceeds if each of them has a
+// map, and none is newer than the store's. Otherwise it cancels the erasure, preferring the return
+// of old documents to the loss of new ones.
 
 // errErasureInDoubt is the reason for postponing a flush or deletion on a node while the store may
 // be outdated. The node's copies are left alone until [Staleness.checkErasures] has found out
@@ -135,13 +134,12 @@ func (n *Nodes) mayErase(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// DoubtErasures suspends a bucket's pending erasures, that is, the flushes and deletions that some
-// nodes have yet to carry out. It is for a bucket whose stored map the nodes haven't confirmed yet,
-// so the store may be outdated, and the erasures may long be complete.
+// DoubtErasures suspends the flushes and deletions of a bucket that some nodes have yet to carry
+// out, until all nodes have answered. If the store is outdated, they may long be complete, and
+// repeating them would delete new documents.
 //
-// The erasures stay suspended until all nodes have answered. Only a server without a pending
-// erasure can show that they are still due. If the bucket has no such server, DoubtErasures cancels
-// them at once.
+// If the bucket has no other server that could confirm the store, DoubtErasures avoids that risk by
+// cancelling them.
 //
 // It must be called before [Nodes.ResumeErasures].
 func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
@@ -156,12 +154,13 @@ func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// CancelErasures drops the pending flushes and deletions of a bucket that is being adopted.
+// CancelErasures drops a bucket's pending flushes and deletions when the manager rebuilds the
+// bucket's stored state from its nodes. They may already be complete, and repeating them would
+// delete new documents.
 //
-// Normally [Staleness.checkErasures] decides whether they are still due, by checking that the
-// bucket's other servers have no newer map than the store. That check can't be trusted during an
-// adoption. Those servers may have missed the latest map, and writes to an outdated store can raise
-// its revision above that of their maps.
+// [Staleness.checkErasures] can't decide this case, because it compares map revisions. The servers
+// may have missed the latest map, and writes to an outdated store may have raised its revision
+// above theirs.
 func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
 	if err := s.eraser.Forget(ctx, bucket); err != nil {
 		return err
@@ -170,10 +169,10 @@ func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// checkErasures decides whether a bucket's pending flushes and deletions are still due, and drops
-// them if they may not be. It asks the witnesses, which are the bucket's servers that have nothing
-// to erase: see [Staleness.confirmedBy]. If a witness doesn't answer, checkErasures fails and drops
-// nothing.
+// checkErasures drops a bucket's pending flushes and deletions unless the bucket's other servers
+// confirm that the store is up to date. An outdated store may list some that are already complete.
+//
+// If one of those servers doesn't answer, checkErasures fails and drops nothing.
 func (s *Staleness) checkErasures(ctx context.Context, bucket string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil {

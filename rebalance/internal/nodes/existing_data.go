@@ -36,10 +36,9 @@ func (c *Creator) ExistingData(ctx context.Context, nodes []string, config clust
 			}
 		}
 	}
-	// The bucket's number of vbuckets was inferred from the highest vbucket found. That is too low
-	// if the highest vbuckets were on nodes that are gone. Assume that this has happened, rather
-	// than refuse the data, if some lower vbuckets are missing too, and the highest one found is in
-	// the upper half of the requested range.
+	// The inferred number of vbuckets is too low if the highest ones were on nodes that are gone.
+	// Gaps among the lower vbuckets are a sign of such a loss. In that case, accept the existing
+	// data if the inferred number is more than half of the configured one.
 	isPartial := len(found) < size && config.VBuckets/2 < size && size < config.VBuckets
 	if len(used) == 0 || size == config.VBuckets || isPartial {
 		return used, nil

@@ -19,81 +19,83 @@ import (
 // its [Purpose]. A command that changes a bucket must also pass the checks in gate_commands.go,
 // whatever purpose its sender has named.
 
-// Purpose is a reason to use a node, or all nodes of a bucket, together with the checks that must
-// pass first. testdata/gate lists the results for every purpose.
+// Purpose lists the checks that must pass before the manager acts on a node or a bucket. Each kind
+// of action, such as reading a node's state or erasing its documents, has its own Purpose.
+//
+// testdata/gate lists the results of the checks for every Purpose.
 type Purpose struct {
 	// up means that the node must not be down.
 	up bool
 	// engine says how sure we must be that the engine belongs to this cluster.
 	engine engineRule
-	// twoNames allows the use of an engine even if the addresses of two members lead to it.
+	// twoNames allows the action even if two members' addresses reach the same engine.
 	twoNames bool
-	// store says how sure we must be that the store is up to date.
+	// store says how sure we must be that the store is up to date before we act.
 	store storeRule
-	// left is the rule for a node that has missed a flush or deletion of the bucket, and so still
-	// has the old documents.
+	// left says whether to refuse the action, or to erase first, if the node has documents left
+	// over from a flush or deletion that it has missed.
 	left leftRule
-	// stranger enables one more check: the node is refused if, while it was disconnected, it has
-	// served a different bucket with the same name. See [Staleness.RefuseStrangers].
+	// stranger forbids the action on a node that has served a different bucket with the same name
+	// while it was disconnected. See [Staleness.RefuseStrangers].
 	stranger bool
 }
 
 var (
 	// Look reads a node's state.
 	Look = Purpose{engine: unlessForeign}
-	// Survey is the purpose of reading the state of a node that is up. Unlike Look, it refuses a
-	// node that is down.
+	// Survey holds the checks for reading the state of a node that must be up.
 	Survey = Purpose{engine: unlessForeign, up: true}
-	// Adopt is the purpose of reading a node's state during an adoption. It has no checks, because
-	// the node may still belong to another cluster.
+	// Adopt is the [Purpose] for reading a node's state while the manager takes the node over.
+	// Nothing is checked, because the node may still belong to another cluster.
 	Adopt = Purpose{}
-	// Publish is the purpose of sending maps and other client configurations to nodes. It has no
-	// checks, because the publisher has already checked each node by then: see
-	// [Guard.ForPublisher].
+	// Publish is the [Purpose] for sending maps and other client configurations to nodes. Nothing
+	// is checked, because the publisher has already checked each node: see [Guard.ForPublisher].
 	Publish = Purpose{}
-	// Compact makes an engine compact its files, or delete those that it no longer needs.
+	// Compact holds the checks for making an engine compact its files, or delete obsolete ones.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust is the purpose of changing a cache bucket's threshold for freeing memory. A cache
-	// frees memory by deleting documents, so this needs the same checks as Erase.
+	// Adjust holds the checks for changing a cache bucket's threshold for freeing memory. They are
+	// those of [Erase], because a cache frees memory by deleting documents.
 	Adjust = Erase
-	// await is the purpose of waiting until a node is fully in service.
+	// await holds the checks for waiting until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
-	// Change is the purpose of changing a bucket's copies or collections.
+	// Change holds the checks for changing a bucket's copies or collections.
 	Change = Purpose{store: ifConfirmed}
-	// create is the purpose of creating a bucket on a node.
+	// create holds the checks for creating a bucket on a node.
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
-	// Erase deletes the documents of a flushed or deleted bucket, or unloads a bucket.
+	// Erase holds the checks for unloading a bucket, and for deleting the documents of a flushed or
+	// deleted bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
-	// demote is the purpose of setting a node's active copies to the dead state, after other nodes
-	// have become active for those vbuckets.
+	// demote holds the checks for setting a node's active copies to dead, after other nodes have
+	// become active for those vbuckets.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}
-	// demoteBeside is like demote, but for a command that goes through the node's agent. The agent
-	// keeps trying while the engine does not answer.
+	// demoteBeside holds the checks for having a node's agent set active copies to dead. Unlike
+	// [demote], it needs no answer from the engine, because the agent keeps trying while the engine
+	// hangs.
 	demoteBeside = Purpose{engine: unlessForeign, store: ifConfirmed}
-	// quiesce is the purpose of stopping the writes on a node that is about to be failed over.
+	// quiesce holds the checks for stopping writes on a node that is about to be failed over.
 	quiesce = Purpose{engine: ifOurs}
-	// TakeOver is the purpose of bringing under the manager's control the buckets that a node has
-	// so far served on its own.
+	// TakeOver holds the checks for taking over the buckets that a node has been serving without a
+	// manager.
 	TakeOver = Purpose{engine: ifOurs}
-	// Leave is the purpose of removing this cluster's identity from the engine of a former member.
+	// Leave holds the checks for removing this cluster's identity from a former member's engine.
 	Leave = Purpose{engine: unlessForeign}
 
-	// Configure is the purpose of changing a bucket's settings, in the store or on a node.
+	// Configure holds the checks for changing a bucket's settings, in the store or on a node.
 	Configure = Purpose{store: unlessNewer}
-	// whileHeld has no checks. It is the purpose of the few commands that are allowed even while a
-	// bucket is on hold because the store may be outdated. See gate_commands.go.
+	// whileHeld is the [Purpose] for the few commands that are allowed even if the store may be
+	// outdated. See gate_commands.go.
 	whileHeld = Purpose{}
 
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
-	// changeCopies is the purpose of all commands to a bucket worker except Prepare and
-	// EndReplications. It skips the check that the engine belongs to this cluster, because every
-	// operation begins with a Prepare command, which has already passed that check.
+	// changeCopies holds the checks for all commands to a bucket worker except Prepare and
+	// EndReplications. They don't include the engine's identity, because every operation begins
+	// with Prepare, which checks that.
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
-	// publishElse is the purpose of anything that the publisher does on a node besides sending a
-	// bucket's map. An example is reading the node's collections manifest.
+	// publishElse holds the checks for everything that the publisher does on a node besides sending
+	// a bucket's map, such as reading the node's collections manifest.
 	publishElse = Purpose{engine: unlessForeign, twoNames: true}
 )
 
@@ -101,13 +103,14 @@ type engineRule int
 
 const (
 	anyEngine engineRule = iota
-	// unlessForeign refuses an engine that is known to belong to another cluster, or to a second
-	// member. It accepts an engine that hasn't been identified yet.
+	// unlessForeign allows an action unless the engine is known to belong to another cluster, or to
+	// answer at the addresses of two members. An engine that hasn't been identified yet passes.
 	unlessForeign
 	// ifOurs requires that the engine belongs to this cluster. An engine that has not been
 	// identified yet is asked.
 	ifOurs
-	// ifStillOurs is like ifOurs, but always asks the engine again, because it may have restarted.
+	// ifStillOurs requires the engine to confirm each time that it belongs to this cluster, because
+	// it may have restarted.
 	ifStillOurs
 )
 
@@ -115,10 +118,11 @@ type storeRule int
 
 const (
 	anyStore storeRule = iota
-	// unlessNewer refuses a bucket if there is a sign that the store is outdated, such as a newer
-	// map on a node.
+	// unlessNewer allows an action on a bucket unless there is a sign that the store is outdated,
+	// such as a node whose map is newer than the stored one.
 	unlessNewer
-	// ifConfirmed refuses a bucket until a node has confirmed that the store is up to date.
+	// ifConfirmed allows an action on a bucket only after a comparison with the nodes' maps has
+	// shown that the store is up to date.
 	ifConfirmed
 )
 
@@ -126,8 +130,8 @@ type leftRule int
 
 const (
 	anyLeft leftRule = iota
-	// unlessLeft refuses a node that has missed a flush or deletion of the bucket, and so still has
-	// copies that must be erased.
+	// unlessLeft allows an action unless the node has copies left over from a flush or deletion of
+	// the bucket that it has missed.
 	unlessLeft
 	// erasedFirst erases such copies first.
 	erasedFirst
@@ -140,11 +144,11 @@ const (
 type nodeFacts struct {
 	// down is set if the node is down, and says why.
 	down error
-	// Each of these facts is a possible reason to refuse the node:
+	// Each of these facts may make [gate] forbid an action on the node:
 	//
-	//   - engine: the KV engine is not exclusively ours.
-	//   - store: the store may be outdated.
-	//   - left: the node has yet to carry out a flush or deletion of the bucket.
+	//   - engine: the KV engine may belong to another cluster or member.
+	//   - store: the store may be outdated, so that acting on it could destroy data.
+	//   - left: the node has documents left over from a flush or deletion of the bucket.
 	//   - stranger: the node has served a different bucket with the same name.
 	engine, store, left, stranger fact
 }
@@ -153,15 +157,14 @@ type nodeFacts struct {
 // the check has found a reason not to use the node, err is that reason. Otherwise err is nil.
 type fact struct {
 	err error
-	// asked is true if the result is final, because the node has already been queried or needn't
-	// be. If it is false, the node has to be queried first.
+	// asked is false if the node may still have to be queried before err can be trusted.
 	asked bool
 }
 
 // errNotIdentified means that a member's engine has not answered since the manager started.
 var errNotIdentified = errors.New("the node's KV engine has not yet reported which cluster it belongs to")
 
-// step is an action that must be taken before gate can decide.
+// step is something that the caller must do before [gate] can decide whether a node may be used.
 type step int
 
 const (
@@ -226,7 +229,8 @@ func IsHold(err error) bool {
 	return newer(err) || errors.Is(err, ErrNotCompared) || errors.Is(err, ErrNobodyAnswered)
 }
 
-// newer reports whether a bucket's nodes have, or may have, something newer than the store.
+// newer reports whether err says that a bucket's nodes have, or may have, more recent state than
+// the store.
 func newer(err error) bool {
 	var older *cluster.StoreOlderError
 	var unconfirmed *cluster.StoreUnconfirmedError
